@@ -24,8 +24,12 @@ pub trait EntryLog: Send + Sync + 'static {
     /// Entries of `[from, to)` in order, stopping after `max_bytes` but never before the first.
     ///
     /// # Errors
-    /// When one of them is not in the log or cannot be read.
+    /// `NotFound` when the first of them is not in the log. Any other error: the disk has failed.
     fn read(&self, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<LogEntry>>;
+    /// Whether a read of this entry waits for the disk. Default: none does.
+    fn is_only_on_disk(&self, _index: u64) -> bool {
+        false
+    }
     /// Whether the caller of a write waits for the disk and runs its completion, which is cheaper than a thread of the log for
     /// a caller that has nothing else to do. Default: no effect.
     fn set_caller_writes(&self, _caller_writes: bool) {}
@@ -70,7 +74,15 @@ impl EntryLog for RaftLog {
     }
 
     fn read(&self, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<LogEntry>> {
-        self.read(from, to, max_bytes).map_err(io::Error::other)
+        self.read(from, to, max_bytes)
+            .map_err(|error| match error.is_fatal() {
+                true => io::Error::other(error),
+                false => io::Error::new(io::ErrorKind::NotFound, error),
+            })
+    }
+
+    fn is_only_on_disk(&self, index: u64) -> bool {
+        self.is_only_on_disk(index)
     }
 
     fn set_caller_writes(&self, caller_writes: bool) {

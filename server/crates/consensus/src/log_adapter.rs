@@ -56,6 +56,15 @@ impl LogAdapter {
             .collect()
     }
 
+    /// Reads one message of entries. Another thread waits for the disk, because this one sends the heartbeats.
+    async fn read_part(&self, from: u64, to: u64) -> io::Result<Vec<Entry>> {
+        if !self.log.is_only_on_disk(from) {
+            return self.read(from, to, READ_BYTES_MAX);
+        }
+        let log = self.clone();
+        tokio::task::spawn_blocking(move || log.read(from, to, READ_BYTES_MAX)).await?
+    }
+
     /// The part of `range` that the log has, as `[from, to)`.
     fn clip<RB: RangeBounds<u64>>(&self, range: &RB) -> (u64, u64) {
         let (from, to) = bounds(range);
@@ -101,7 +110,12 @@ impl RaftLogReader<TypeConfig> for LogAdapter {
     ) -> Result<Vec<Entry>, io::Error> {
         // Not clipped at the front: openraft asks for entries that the log must have, and an answer
         // that begins later would be taken for a purged log.
-        self.read(start, end, READ_BYTES_MAX)
+        let was_on_disk = self.log.is_only_on_disk(start);
+        match self.read_part(start, end).await {
+            // A new leader has cut the log meanwhile. openraft checks for that after each read.
+            Err(error) if was_on_disk && error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+            entries => entries,
+        }
     }
 
     async fn entries_stream<RB>(
@@ -122,7 +136,7 @@ impl RaftLogReader<TypeConfig> for LogAdapter {
                 return;
             }
             while from < to {
-                match log.read(from, to.min(from + READ_ENTRIES_MAX), READ_BYTES_MAX) {
+                match log.read_part(from, to.min(from + READ_ENTRIES_MAX)).await {
                     Ok(part) => {
                         from = next_after(&part, from);
                         for entry in part {

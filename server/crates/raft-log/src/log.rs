@@ -312,6 +312,14 @@ impl RaftLog {
         Ok(entries)
     }
 
+    /// Returns whether the log has this entry, and [`RaftLog::read`] needs a file for it.
+    pub fn is_only_on_disk(&self, index: u64) -> bool {
+        let inner = self.handle.shared.inner.lock();
+        let first = next_index(inner.state.purged).unwrap_or(0);
+        let end = inner.cache.first().or(next_index(inner.state.last));
+        (first..end.unwrap_or(0)).contains(&index)
+    }
+
     /// Reads what can be read at once from memory, or from one stretch of a file. Adds nothing only
     /// when the budget is exhausted.
     fn read_some(

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use metastore_consensus::{
-    ConsensusOptions, EntryLog, PEER_MAGIC, PeerAddress, PeerError, ReadIndexError, TransferError,
+    ConsensusOptions, EntryLog, MembershipChange, PEER_MAGIC, PeerAddress, PeerError,
+    ReadIndexError, TransferError,
 };
 use metastore_raft_log::{Completion, LogEntry, LogPosition, LogState, RaftLog};
 use tokio::io::AsyncWriteExt;
@@ -271,6 +272,8 @@ async fn a_wiped_follower_gets_nothing_and_does_not_break_the_leader() {
 struct FailingLog {
     log: RaftLog,
     failed: Arc<AtomicBool>,
+    /// Reads of files wait for this lock. Each holds a reference meanwhile.
+    files: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl EntryLog for FailingLog {
@@ -303,7 +306,14 @@ impl EntryLog for FailingLog {
     }
 
     fn read(&self, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<LogEntry>> {
+        if self.log.is_only_on_disk(from) {
+            drop(futures::executor::block_on(self.files.clone().lock_owned()));
+        }
         EntryLog::read(&self.log, from, to, max_bytes)
+    }
+
+    fn is_only_on_disk(&self, index: u64) -> bool {
+        self.log.is_only_on_disk(index)
     }
 
     fn close(&self) {
@@ -319,6 +329,7 @@ async fn a_failing_log_is_fatal_and_acknowledges_nothing() {
     let log = FailingLog {
         log: new_log(&directory.join("log"), 1, [1].into()),
         failed: failed.clone(),
+        files: Arc::default(),
     };
     let network = &cluster.network;
     let member = start_member_with(&test_options(), 1, &directory, network, log).unwrap();
@@ -333,6 +344,35 @@ async fn a_failing_log_is_fatal_and_acknowledges_nothing() {
     .await;
     assert!(message.contains("the disk is gone"), "{message}");
     assert_eq!(cluster.member(1).toy.commands(), ["before"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_works_while_its_disk_reads_old_entries() {
+    let mut cluster = Cluster::new(test_options());
+    let directory = cluster.directory.path().join("1");
+    let files = Arc::new(tokio::sync::Mutex::new(()));
+    let real = new_log(&directory.join("log"), 1, [1].into());
+    let log = FailingLog {
+        log: real.clone(),
+        failed: Arc::default(),
+        files: files.clone(),
+    };
+    let member = start_member_with(&test_options(), 1, &directory, &cluster.network, log).unwrap();
+    cluster.members.insert(1, member);
+    let old = cluster.propose("old").await.index;
+    while !real.is_only_on_disk(old) {
+        cluster.propose(vec![b'x'; 500_000]).await;
+    }
+    let references = Arc::strong_count(&files);
+    let slow_disk = files.lock().await;
+    let learner = MembershipChange::AddLearner(2);
+    cluster.change(1, learner).await.unwrap();
+    cluster.start(2);
+    let reads = || (Arc::strong_count(&files) > references).then_some(());
+    eventually("the leader reads for the learner", reads).await;
+    cluster.propose("meanwhile").await;
+    drop(slow_disk);
+    cluster.converge().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
