@@ -51,6 +51,8 @@ mod network;
 mod observer;
 #[path = "simulation/store_disk.rs"]
 mod store_disk;
+#[path = "simulation/version.rs"]
+mod version;
 #[path = "simulation/weather.rs"]
 mod weather;
 
@@ -162,6 +164,8 @@ struct Simulation {
     events: BTreeMap<u64, Vec<Event>>,
     failures: Arc<Mutex<Vec<String>>>,
     snapshots: Arc<SnapshotCounts>,
+    /// Members that have stopped at a command of the newer version.
+    upgrades: u64,
     /// Faults so far, for the message of a failure.
     faults: Vec<String>,
     _directory: tempfile::TempDir,
@@ -233,6 +237,7 @@ impl Simulation {
             events: first_fault.into_iter().collect(),
             failures,
             snapshots,
+            upgrades: 0,
             faults: vec![format!("{weather:?}")],
             _directory: directory,
         }
@@ -253,6 +258,7 @@ impl Simulation {
         }
         self.clients.run_until(self.tick);
         self.follow_administrator();
+        self.upgrade_stopped_members();
         if PANICKED.take() {
             return Err("something panicked, see above".into());
         }
@@ -289,6 +295,27 @@ impl Simulation {
             let member = self.members.get_mut(&id).unwrap();
             member.gone = true;
             member.end(End::Killed);
+        }
+    }
+
+    /// Restarts members with the newer version when they have stopped at one of its commands.
+    fn upgrade_stopped_members(&mut self) {
+        for id in 1..=MEMBER_ID_MAX {
+            let Member {
+                version, doomed, ..
+            } = &self.members[&id];
+            if !version.needs_upgrade.swap(false, Ordering::Relaxed) {
+                continue;
+            }
+            version.is_newer.store(true, Ordering::Relaxed);
+            if !doomed.swap(true, Ordering::Relaxed) {
+                self.happen(Event::End {
+                    member: id,
+                    end: End::Killed,
+                });
+            }
+            self.upgrades += 1;
+            self.note(format!("{id} stopped at a new command, and is upgraded"));
         }
     }
 
@@ -362,7 +389,7 @@ impl Simulation {
             .filter(exists)
             .map(|other| other.id)
             .collect();
-        match self.random.random_range(0..8) {
+        match self.random.random_range(0..9) {
             0 => {
                 self.note(format!("isolate {id}"));
                 let pairs = others
@@ -395,6 +422,12 @@ impl Simulation {
                 self.note(format!("pause {id} until {until}"));
                 self.members.get_mut(&id).unwrap().paused_until = until;
             }
+            7 => {
+                self.note(format!(
+                    "{id} is of the newer version, and proposes a new command"
+                ));
+                self.propose_new_command(id);
+            }
             _ => {
                 let delay = self.random.random_range(5..=150);
                 self.note(format!("disk of {id} is slow: {delay} ms"));
@@ -402,6 +435,21 @@ impl Simulation {
                 self.later(200, 1_500, Event::FastDisk { member: id });
             }
         }
+    }
+
+    /// Gives a member the newer version. If it leads, a command of this version gets into the log.
+    fn propose_new_command(&self, id: u64) {
+        let Member {
+            version, doomed, ..
+        } = &self.members[&id];
+        if doomed.load(Ordering::Relaxed) {
+            return;
+        }
+        version.is_newer.store(true, Ordering::Relaxed);
+        drop(self.begin(id, |member| {
+            let consensus = member.replication.consensus.clone();
+            Box::pin(async move { consensus.propose(version::new_command()).await })
+        }));
     }
 
     fn cut(&mut self, pairs: Vec<(u64, u64)>) {
@@ -446,6 +494,7 @@ impl Simulation {
         for member in self.members.values_mut() {
             member.paused_until = 0;
             member.slow_disk(0);
+            member.version.is_newer.store(true, Ordering::Relaxed);
         }
     }
 
@@ -708,7 +757,7 @@ impl Simulation {
         let watches = std::mem::take(&mut *self.shared.watches.lock());
         let summary = format!(
             "{} operations, {} changes, {} watched in {} parts, {} faults, {} changes of members, \
-             {} leases ended, {} snapshots installed and {} of them passed on, {} ms",
+             {} leases ended, {} snapshots installed and {} of them passed on, {} upgrades, {} ms",
             operations.len(),
             events.len(),
             watches
@@ -722,6 +771,7 @@ impl Simulation {
             self.shared.lease_ends.ended(),
             self.snapshots.installed.load(Ordering::Relaxed),
             self.snapshots.passed_on.load(Ordering::Relaxed),
+            self.upgrades,
             self.tick,
         );
         let history = History {
@@ -827,11 +877,8 @@ fn a_cluster_whose_log_was_purged_grows_from_one_member_to_five() {
     );
 }
 
-/// The followers have the entry that adds the member, and the leader is lost before it can tell them that it is committed.
-#[test]
-fn a_new_leader_knows_a_member_that_the_one_before_has_added() {
-    let seed = metastore_tests::seed();
-    let mut simulation = Simulation::new(seed, SLOW_DISKS);
+/// Waits until the cluster takes writes, and returns its leader.
+fn first_leader(simulation: &mut Simulation) -> u64 {
     let takes_writes =
         |this: &mut Simulation| this.shared.acknowledged.load(Ordering::Relaxed) >= SOME_WRITES;
     simulation
@@ -840,7 +887,26 @@ fn a_new_leader_knows_a_member_that_the_one_before_has_added() {
     let leaders = simulation.ask_all(&[1], |member| {
         Box::pin(async move { member.replication.leader() })
     });
-    let leader = leaders.unwrap()[0].unwrap();
+    leaders.unwrap()[0].unwrap()
+}
+
+#[test]
+fn older_members_stop_at_a_new_command_and_go_on_after_their_upgrade() {
+    let seed = metastore_tests::seed();
+    let mut simulation = Simulation::new(seed, SLOW_DISKS);
+    let leader = first_leader(&mut simulation);
+    simulation.propose_new_command(leader);
+    let passed = simulation.run();
+    passed.unwrap_or_else(|failure| panic!("SEED={seed}: {failure}"));
+    assert_eq!(simulation.upgrades, 2, "SEED={seed}");
+}
+
+/// The followers have the entry that adds the member, and the leader is lost before it can tell them that it is committed.
+#[test]
+fn a_new_leader_knows_a_member_that_the_one_before_has_added() {
+    let seed = metastore_tests::seed();
+    let mut simulation = Simulation::new(seed, SLOW_DISKS);
+    let leader = first_leader(&mut simulation);
     let (other, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     let id = SLOW_DISKS.first_members + 1;
     let learner = MemberRecord {

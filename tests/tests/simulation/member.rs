@@ -32,6 +32,7 @@ use crate::leases::LeaseEnds;
 use crate::network::Network;
 use crate::observer::{Observer, SnapshotCounts};
 use crate::store_disk::StoreDisk;
+use crate::version::Version;
 use crate::weather::Weather;
 
 const CLUSTER: u64 = 0x51;
@@ -122,6 +123,7 @@ pub(crate) struct Member {
     /// Set when the disk of this process is about to fail, and with it the process.
     pub(crate) doomed: Arc<AtomicBool>,
     pub(crate) paused_until: u64,
+    pub(crate) version: Arc<Version>,
     /// Another member told this one that it was removed.
     pub(crate) told_removed: Arc<AtomicBool>,
     /// It ended because it was removed, and never comes back.
@@ -150,6 +152,7 @@ impl Member {
             disk_delay: Arc::new(surroundings.weather.sync_ticks.into()),
             doomed: Arc::default(),
             paused_until: 0,
+            version: Arc::default(),
             told_removed: Arc::default(),
             gone: false,
             identity: None,
@@ -255,15 +258,21 @@ impl Member {
             surroundings: self.surroundings.clone(),
             doomed: self.doomed.clone(),
             told_removed: self.told_removed.clone(),
+            version: self.version.clone(),
             seed: self.random.random(),
         };
         clock.runtime.spawn(async move {
             let (id, doomed) = (process.identity.member_id, process.doomed.clone());
             let failures = process.surroundings.failures.clone();
-            if let Err(error) = process.run(receiver).await
-                && !doomed.load(Ordering::Relaxed)
-            {
-                failures.lock().push(format!("member {id}: {error}"));
+            let version = process.version.clone();
+            match process.run(receiver).await {
+                Err(error) if error.contains("a newer version wrote it") => {
+                    version.needs_upgrade.store(true, Ordering::Relaxed);
+                }
+                Err(error) if !doomed.load(Ordering::Relaxed) => {
+                    failures.lock().push(format!("member {id}: {error}"));
+                }
+                _ => {}
             }
         });
         self.clock = Some(clock);
@@ -298,6 +307,7 @@ struct Process {
     surroundings: Surroundings,
     doomed: Arc<AtomicBool>,
     told_removed: Arc<AtomicBool>,
+    version: Arc<Version>,
     seed: u64,
 }
 
@@ -352,6 +362,7 @@ impl Process {
                 state_machine.clone(),
                 surroundings.lease_ends,
                 surroundings.snapshots,
+                self.version,
             )),
             Arc::new(Peers::new(
                 state_machine.directory.clone(),

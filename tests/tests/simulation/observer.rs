@@ -14,6 +14,7 @@ use metastore_member::StateMachine as MemberStateMachine;
 use parking_lot::Mutex;
 
 use crate::leases::LeaseEnds;
+use crate::version::Version;
 
 /// Counts of snapshots over all members of a simulation.
 #[derive(Default)]
@@ -30,6 +31,7 @@ pub(crate) struct Observer {
     leases: Mutex<BTreeSet<i64>>,
     ends: Arc<LeaseEnds>,
     counts: Arc<SnapshotCounts>,
+    version: Arc<Version>,
     /// Where the newest snapshot came from.
     was_installed: Mutex<bool>,
 }
@@ -39,12 +41,14 @@ impl Observer {
         inner: Arc<MemberStateMachine>,
         ends: Arc<LeaseEnds>,
         counts: Arc<SnapshotCounts>,
+        version: Arc<Version>,
     ) -> Self {
         let observer = Self {
             inner,
             leases: Mutex::default(),
             ends,
             counts,
+            version,
             was_installed: Mutex::default(),
         };
         observer.note_leases();
@@ -69,10 +73,12 @@ impl StateMachine for Observer {
 
     fn apply(
         &self,
-        entries: Vec<CommittedEntry>,
+        mut entries: Vec<CommittedEntry>,
         memberships: Vec<Bytes>,
     ) -> Result<(), StateMachineError> {
+        let are_known = self.version.read(&mut entries);
         self.inner.apply(entries, memberships)?;
+        assert!(are_known, "an older member has skipped a new field");
         self.note_leases();
         Ok(())
     }

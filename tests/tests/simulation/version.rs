@@ -1,0 +1,46 @@
+//! Members of two versions. The older one is this code. The newer one has one more field in commands.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+use metastore_consensus::state_machine::{CommittedEntry, EntryPayload};
+use metastore_proto::internal::Command;
+use metastore_proto::internal::command::Request;
+use prost::Message;
+
+/// Field 2047 with the value 1. Commands of the newer version begin with it.
+const NEW_FIELD: &[u8] = &[0xf8, 0x7f, 1];
+
+/// Returns a command that only the newer version can apply. It changes nothing.
+pub(crate) fn new_command() -> Bytes {
+    let command = Command {
+        request: Some(Request::LeaseCheckpoint(Default::default())),
+        ..Command::default()
+    };
+    [NEW_FIELD, &command.encode_to_vec()].concat().into()
+}
+
+/// The version of one member.
+#[derive(Default)]
+pub(crate) struct Version {
+    pub(crate) is_newer: AtomicBool,
+    /// The member has stopped with the message that asks for the newer version.
+    pub(crate) needs_upgrade: AtomicBool,
+}
+
+impl Version {
+    /// Takes the new field out of the entries, if this version has it. Returns whether the member can apply them all.
+    pub(crate) fn read(&self, entries: &mut [CommittedEntry]) -> bool {
+        for entry in entries {
+            if let EntryPayload::Command(command) = &mut entry.payload
+                && command.starts_with(NEW_FIELD)
+            {
+                if !self.is_newer.load(Ordering::Relaxed) {
+                    return false;
+                }
+                *command = command.slice(NEW_FIELD.len()..);
+            }
+        }
+        true
+    }
+}
