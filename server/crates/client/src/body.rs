@@ -5,8 +5,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use http::HeaderMap;
+use http::{HeaderMap, Response};
 use http_body::{Body as HttpBody, Frame};
+use metastore_grpc::ResponseBody;
+use metastore_grpc::in_process::Answers;
 use parking_lot::Mutex;
 use tonic::Status;
 use tonic::body::Body;
@@ -145,6 +147,11 @@ impl HttpBody for ResponseFrames {
     fn is_end_stream(&self) -> bool {
         self.has_status && self.body.is_end_stream()
     }
+}
+
+/// Returns the messages of a response.
+pub fn answers(response: Response<Body>) -> Answers {
+    Answers::new(response.map(ResponseBody::pieces))
 }
 
 /// A status as the end of a stream.

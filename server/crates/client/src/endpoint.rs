@@ -2,20 +2,21 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue, Method, Request, Response, Uri, header};
-use http_body_util::BodyExt;
-use metastore_grpc::rpc;
+use http_body_util::{BodyExt, Full};
+use metastore_grpc::{frame, rpc};
 use metastore_network::channel::Connection;
 use metastore_network::stream::BoxedStream;
 use metastore_network::tls::ClientTls;
 use tokio::net::{TcpStream, UnixStream};
+use tokio_util::io::InspectReader;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use crate::body::{Messages, ResponseFrames};
+use crate::body::{Messages, ResponseFrames, answers, trailers};
 use crate::options::DialOptions;
 
 /// How long sent bytes may stay unacknowledged. A machine that is lost acknowledges none; one whose process only stands still
@@ -25,6 +26,25 @@ const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(5);
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long it may take to answer that.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+/// A connection that receives this much within a timeout is busy with large responses. Pings alone stay far below.
+const PROGRESS_BYTES_MIN: usize = 16 * 1024;
+
+/// Waits for a response until a whole `timeout` has passed in which few bytes were received. On a slow link, a response also waits
+/// behind the large ones before it.
+pub async fn while_receiving<T>(
+    timeout: Duration,
+    received_bytes: impl Fn() -> usize,
+    response: impl Future<Output = T>,
+) -> Option<T> {
+    tokio::pin!(response);
+    loop {
+        let before = received_bytes();
+        match tokio::time::timeout(timeout, &mut response).await {
+            Err(_) if received_bytes().saturating_sub(before) >= PROGRESS_BYTES_MIN => {}
+            response => return response.ok(),
+        }
+    }
+}
 
 /// One endpoint with its connection, which is made when it is used first.
 pub struct Endpoint {
@@ -40,6 +60,7 @@ pub struct Endpoint {
     pub is_busy: AtomicBool,
     /// Each watch that it sends holds one reference.
     pub watches: Arc<()>,
+    received_bytes: Arc<AtomicUsize>,
 }
 
 impl Endpoint {
@@ -59,9 +80,17 @@ impl Endpoint {
                 .keep_alive_while_idle(options.pings_while_idle);
         }
         let dialled = target.clone().offering(&["h2"]);
+        let received_bytes = Arc::new(AtomicUsize::new(0));
+        let counter = Arc::clone(&received_bytes);
+        let count = move |bytes: &[u8]| {
+            counter.fetch_add(bytes.len(), Ordering::Relaxed);
+        };
         let connection = Connection::new(transport, options.dial_timeout, move || {
-            let target = dialled.clone();
-            async move { target.connect().await }
+            let (target, count) = (dialled.clone(), count.clone());
+            async move {
+                let stream = InspectReader::new(target.connect().await?, count);
+                Ok(Box::new(stream) as BoxedStream)
+            }
         });
         Ok(Self {
             name: name.to_owned(),
@@ -70,7 +99,13 @@ impl Endpoint {
             has_failed: AtomicBool::new(false),
             is_busy: AtomicBool::new(false),
             watches: Arc::default(),
+            received_bytes,
         })
+    }
+
+    /// Returns the bytes that all its connections have received.
+    pub fn received_bytes(&self) -> usize {
+        self.received_bytes.load(Ordering::Relaxed)
     }
 
     /// Notes that it does not answer, and asks it until it does.
@@ -109,6 +144,7 @@ impl Endpoint {
         request: Request<Body>,
         is_whole: bool,
     ) -> Result<Response<Body>, Status> {
+        let is_renewal = is_whole && request.uri().path() == rpc::LEASE_KEEP_ALIVE.path();
         let sent = self.connection.send(request).await;
         let response = sent.map_err(Status::unavailable)?;
         self.has_failed.store(false, Ordering::Relaxed);
@@ -122,6 +158,15 @@ impl Endpoint {
         if !is_whole {
             return Ok(Response::from_parts(parts, Body::new(body)));
         }
+        if is_renewal {
+            // Its stream stays open, so the first message is the whole response.
+            let mut answers = answers(Response::new(Body::new(body)));
+            let ended = || Err(Status::unavailable("the renewal ended without a response"));
+            let message = answers.next_message().await.unwrap_or_else(ended)?;
+            let end = std::future::ready(trailers(&Status::ok("")).ok().map(Ok));
+            let body = Full::new(frame::framed(frame::PLAIN, &message)).with_trailers(end);
+            return Ok(Response::from_parts(parts, Body::new(body)));
+        }
         let body = body.collect().await?;
         match body.trailers().and_then(Status::from_header_map) {
             Some(status) if status.code() != Code::Ok => Err(status),
@@ -129,8 +174,8 @@ impl Endpoint {
         }
     }
 
-    /// As [`Self::answer`]. After `patience` it gives up if the endpoint has not begun to read the request, or if that `goes_on`
-    /// to another one.
+    /// As [`Self::answer`]. After `patience` without progress it gives up if the endpoint has not begun to read the request, or if
+    /// that `goes_on` to another one.
     pub async fn answer_within(
         self: &Arc<Self>,
         patience: Option<Duration>,
@@ -144,7 +189,8 @@ impl Endpoint {
             return answer.await;
         };
         tokio::pin!(answer);
-        if let Ok(answer) = tokio::time::timeout(patience, &mut answer).await {
+        if let Some(answer) = while_receiving(patience, || self.received_bytes(), &mut answer).await
+        {
             return answer;
         }
         self.note_failure();

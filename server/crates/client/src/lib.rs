@@ -27,7 +27,7 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Request, Response};
 use http_body_util::Full;
 use metastore_grpc::in_process::{Answers, one_message, streamed};
-use metastore_grpc::{CallType, ResponseBody, frame, rpc};
+use metastore_grpc::{CallType, frame, rpc};
 use metastore_network::stream::BoxedStream;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::{
@@ -47,13 +47,15 @@ pub use body::trailers;
 pub use credentials::{Credentials, needs_login};
 pub use options::DialOptions;
 
-use body::Messages;
-use endpoint::{Endpoint, request};
+use body::{Messages, answers};
+use endpoint::{Endpoint, request, while_receiving};
 
 /// Pause before all endpoints are tried again; clientv3's.
 const RETRY_PAUSE: Duration = Duration::from_millis(25);
-/// For how long a request is tried again; clientv3's hundred pauses.
-const RETRY_TIME_MAX: Duration = Duration::from_millis(2500);
+/// How often all endpoints are tried; clientv3's.
+const ROUNDS_MAX: u32 = 100;
+/// For how long a request is tried again, unless it is a read that members take and cannot answer.
+const RETRY_TIME_MAX: Duration = RETRY_PAUSE.saturating_mul(ROUNDS_MAX);
 /// How long a login may take. All requests without a token wait for it, also those whose callers have no limit.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often a request is repeated while users change.
@@ -290,6 +292,17 @@ impl Cluster {
         decode(self.only(first, patience, request).await?)
     }
 
+    /// Waits for a response of this cluster. `None`: a whole `timeout` has passed in which the cluster sent next to nothing.
+    pub async fn while_receiving<T>(
+        &self,
+        timeout: Duration,
+        response: impl Future<Output = T>,
+    ) -> Option<T> {
+        let endpoints = self.0.endpoints.load_full();
+        let received_bytes = || endpoints.iter().map(|one| one.received_bytes()).sum();
+        while_receiving(timeout, received_bytes, response).await
+    }
+
     /// Renews a lease. An endpoint that does not answer within `patience` is passed over.
     ///
     /// # Errors
@@ -300,7 +313,8 @@ impl Cluster {
         patience: Duration,
     ) -> Result<LeaseKeepAliveResponse, Status> {
         let path = rpc::LEASE_KEEP_ALIVE.path();
-        let message = one_message(&LeaseKeepAliveRequest { id });
+        // etcd's gRPC proxy drops a renewal whose stream has ended.
+        let (message, _until_answered) = open_stream(&LeaseKeepAliveRequest { id });
         let request = request(path, &HeaderMap::new(), message);
         decode(self.only(None, Some(patience), request).await?)
     }
@@ -325,11 +339,7 @@ impl Cluster {
         headers: &HeaderMap,
         create: WatchCreateRequest,
     ) -> Result<ClusterWatch, Status> {
-        let first = frame::encode(&WatchRequest::create(create));
-        let first = stream::once(std::future::ready(first));
-        let (until_dropped, dropped) = oneshot::channel::<()>();
-        let until_then = stream::once(dropped).filter_map(|_| std::future::ready(None));
-        let body = streamed(first.chain(until_then));
+        let (body, until_dropped) = open_stream(&WatchRequest::create(create));
         let request = request(rpc::WATCH.path(), headers, body);
         let patience = self.0.options.patience;
         let (response, endpoint) = self.send(None, patience, request, false).await?;
@@ -462,6 +472,7 @@ impl Cluster {
         let path = parts.uri.path();
         let may_repeat = is_repeatable(path);
         let deadline = Instant::now() + RETRY_TIME_MAX;
+        let mut rounds = 0;
         let mut avoids_leaderless =
             (is_whole || path == rpc::RANGE_STREAM.path()) && first.is_none();
         loop {
@@ -508,7 +519,10 @@ impl Cluster {
                 avoids_leaderless = false;
                 continue;
             }
-            if Instant::now() >= deadline {
+            rounds += 1;
+            // Without a quorum, each round takes seconds.
+            let waits_for_quorum = may_repeat && patience.is_none() && !is_unsent(&last);
+            if Instant::now() >= deadline && (!waits_for_quorum || rounds >= ROUNDS_MAX) {
                 return Err(last);
             }
             tokio::time::sleep(RETRY_PAUSE).await;
@@ -581,8 +595,12 @@ fn header_of(token: &str) -> Result<HeaderValue, String> {
     HeaderValue::from_str(token).map_err(invalid)
 }
 
-fn answers(response: Response<Body>) -> Answers {
-    Answers::new(response.map(ResponseBody::pieces))
+/// Returns the body of a stream with one message. It stays open until the sender is dropped.
+fn open_stream(message: &impl Message) -> (Body, oneshot::Sender<()>) {
+    let first = stream::once(std::future::ready(frame::encode(message)));
+    let (until_dropped, dropped) = oneshot::channel();
+    let until_then = stream::once(dropped).filter_map(|_| std::future::ready(None));
+    (streamed(first.chain(until_then)), until_dropped)
 }
 
 fn decode<M: Message + Default>(message: Bytes) -> Result<M, Status> {
@@ -702,6 +720,20 @@ mod tests {
         let answer = call(&[&learner], &rpc::PUT).await;
         let refused = answer.expect_err("there is no other member");
         assert!(is_refused_by_learner(&refused), "{refused}");
+    }
+
+    #[tokio::test]
+    async fn a_read_waits_longer_for_a_quorum_than_a_member_does() {
+        static READS: AtomicUsize = AtomicUsize::new(0);
+        let member = member(|parts| {
+            if parts.uri.path() != rpc::RANGE.path() || READS.fetch_add(1, Ordering::Relaxed) > 0 {
+                return Some(Status::ok(""));
+            }
+            std::thread::sleep(RETRY_TIME_MAX);
+            Some(EtcdError::Timeout.into())
+        });
+        let answer = call(&[&member.await], &rpc::RANGE).await;
+        assert!(answer.is_ok(), "{answer:?}");
     }
 
     #[tokio::test]

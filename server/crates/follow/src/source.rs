@@ -119,8 +119,12 @@ impl SourceCluster {
         request: &Q,
     ) -> Result<A, RequestError> {
         let answer = self.cluster.ask_at(endpoint, rpc.path(), request);
-        let answer = tokio::time::timeout(patience, answer).await;
-        let answer = answer.map_err(|_| EtcdError::Timeout)?;
+        let answer = match rpc.is_repeatable() {
+            true => self.cluster.while_receiving(patience, answer).await,
+            // A write stays with its endpoint, which may be lost while another one sends much.
+            false => tokio::time::timeout(patience, answer).await.ok(),
+        };
+        let answer = answer.ok_or(EtcdError::Timeout)?;
         answer.map_err(|status| error_of(&status))
     }
 

@@ -612,3 +612,25 @@ async fn an_addition_of_a_user_that_breaks_off_is_not_reported_as_not_begun() {
     })
     .await;
 }
+
+/// The value takes longer than any call may: first in the watch, and after a restart in the comparison of both histories.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs programs of others"]
+async fn a_large_value_is_followed_over_a_slow_link() {
+    within(TEST_LIMIT, async {
+        let source = Member::start(Program::Etcd).await;
+        let relays =
+            [(); 2].map(|()| Relay::start(&source.address(), Link::with_bandwidth(100_000)));
+        let [one, other] = relays.each_ref().map(Relay::address);
+        let endpoints = format!("--follow-endpoints=http://{one},http://{other}");
+        let mut cluster = Cluster::start_with(Program::MetaStore, 1, &[&endpoints]).await;
+        let (etcd, copy) = (source.client(), &mut cluster.members[0]);
+        etcd.put("large", vec![7; 1_200_000]).await.unwrap();
+        assert_equal(&etcd, &copy.client()).await;
+        copy.terminate().await;
+        etcd.put("next", "value").await.unwrap();
+        copy.restart().await;
+        assert_equal(&etcd, &copy.client()).await;
+    })
+    .await;
+}

@@ -1201,3 +1201,20 @@ fn every_flag_of_etcds_proxy_is_known() {
     // See docs/limitations.md.
     assert_eq!(missing, ["experimental-leasing-prefix"]);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs programs of others"]
+async fn metastorectl_keeps_a_lock_through_both_proxies() {
+    within(async {
+        for (proxy, _member) in pair(&[]).await {
+            let output = tokio::process::Command::new(metastore_tests::programs::metastorectl())
+                .args(["--endpoints", &proxy.address])
+                .args(["lock", "--ttl=5", "name", "sleep", "7"])
+                .kill_on_drop(true)
+                .output();
+            let output = output.await.unwrap();
+            assert!(output.status.success(), "{output:?}");
+        }
+    })
+    .await;
+}
