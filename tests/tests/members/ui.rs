@@ -898,7 +898,14 @@ async fn with_users_it_asks_who_is_there_and_shows_what_they_may_see() {
                 range_end: "own0".into(),
             }),
         };
+        let mut single = permission.clone();
+        single.perm = Some(Permission {
+            key: "single".into(),
+            ..Permission::default()
+        });
         auth.role_grant_permission(permission).await.unwrap();
+        auth.role_grant_permission(single).await.unwrap();
+        client.put("single", "only this one").await.unwrap();
         let grant = pb::AuthUserGrantRoleRequest {
             user: "guest".into(),
             role: "own".into(),
@@ -925,6 +932,9 @@ async fn with_users_it_asks_who_is_there_and_shows_what_they_may_see() {
                 page.go("#/keys?key=own/key").await;
                 page.shows("1 key").await;
                 page.shows("mine").await;
+                page.write("main [type=search]", "single").await;
+                page.choose("single").await;
+                page.shows("only this one").await;
                 page.click("Users").await;
                 page.shows("You are logged in as guest.").await;
                 page.shows("read own/…").await;
@@ -955,7 +965,7 @@ async fn with_users_it_asks_who_is_there_and_shows_what_they_may_see() {
             &format!("pass{}", char::from(Key::Enter)),
         )
         .await;
-        page.shows("2 keys").await;
+        page.shows("3 keys").await;
         page.close().await;
     })
     .await;

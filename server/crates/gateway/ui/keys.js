@@ -102,6 +102,10 @@ export async function show({ main, parameters: first, signal, status, tell, isRe
       } while (page.items.length === PAGE && found.length < least);
     } catch (error) {
       if (error.status !== 403) throw error;
+      // A permission may be for this one key.
+      const one = text && await store.read(text, 0, isOver).catch(() => null);
+      isOver.throwIfAborted();
+      if (one) page = { count: found.push({ key: text, bytes: one.bytes.length }) };
     } finally {
       if (!isOver.aborted) list.ariaBusy = "false";
     }
