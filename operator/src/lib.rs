@@ -42,6 +42,7 @@ pub mod testing {
     pub use crate::identity::{data as identity_data, read as read_identity};
     pub use crate::job_state::job_state;
     pub use crate::kubernetes::{contains, impatient};
+    pub use crate::long_calls::LongCalls;
     pub use crate::member_client::MemberClient;
     pub use crate::observe::{backup_facts, tag_of};
     pub use crate::program::{check_definitions, listen, make_context, merge, missing_field};

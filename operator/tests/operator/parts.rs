@@ -243,3 +243,17 @@ fn conditions_are_numbers_until_the_cluster_is_gone_or_sleeps() {
     telemetry.cluster_forgotten("n", "c");
     assert!(!telemetry.text().contains("cluster_condition{"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_outcome_of_an_old_request_does_not_answer_a_new_one() {
+    let calls = metastore_operator::testing::LongCalls::default();
+    let ask = |seconds: u64| {
+        calls.ask("defragment".to_owned(), async move {
+            tokio::time::sleep(std::time::Duration::from_secs(seconds)).await;
+            Ok((Default::default(), format!("{seconds} s")))
+        })
+    };
+    assert!(ask(5).await.is_none());
+    tokio::time::sleep(std::time::Duration::from_secs(3600)).await;
+    assert_eq!(ask(0).await.unwrap().unwrap().1, "0 s");
+}
