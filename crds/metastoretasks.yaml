@@ -393,7 +393,7 @@ spec:
             properties:
               conditions:
                 default: []
-                description: The condition Complete.
+                description: The condition Complete. During a restore, Verified after its test restore.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API

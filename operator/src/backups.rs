@@ -19,14 +19,17 @@ use metastore_operator_api::{
 use metastore_operator_core::retention::KeptBackup;
 use metastore_operator_core::{
     BackupAction, BackupObservation, BackupSource, JobPurpose, JobState, ScheduleObservation,
-    ScheduledBackup, awaited_job, decide_backup, decide_schedule, why_task_waits,
+    ScheduledBackup, after_refused_job, awaited_job, decide_backup, decide_schedule,
+    why_task_waits,
 };
 use metastore_operator_resources::{Cluster, JobMaker, JobOwner};
 use serde_json::json;
 
 use crate::context::{Context, PassError, after_error};
 use crate::job_state::{end_held_job, job_state};
-use crate::kubernetes::{apply, children, ignore_missing, merge, scoped, uid_of, write_status};
+use crate::kubernetes::{
+    apply, children, error_text, ignore_missing, merge, scoped, uid_of, write_status,
+};
 use crate::reconcile::look;
 
 /// While a Job runs its end wakes us; this is for an event that got lost.
@@ -185,7 +188,7 @@ pub async fn backup_pass(backup: &MetaStoreBackup, context: &Context) -> anyhow:
         namespace,
         uid: uid.clone(),
     };
-    let decision = decide_backup(&backup.spec, &seen, Timestamp::now());
+    let mut decision = decide_backup(&backup.spec, &seen, Timestamp::now());
     let look_after = match &decision.action {
         BackupAction::Wait(interval) => *interval,
         BackupAction::Delete => {
@@ -232,8 +235,13 @@ pub async fn backup_pass(backup: &MetaStoreBackup, context: &Context) -> anyhow:
                 (JobPurpose::Verify, _) => maker.verify(&job),
                 (JobPurpose::Delete, _) => maker.delete(&job),
             };
-            apply(&context.client, &job).await?;
-            Some(JOB_INTERVAL)
+            let mut pause = JOB_INTERVAL;
+            if let Err(error) = apply(&context.client, &job).await {
+                let (refusal, now) = (error_text(&error), Timestamp::now());
+                (decision.status, pause) =
+                    after_refused_job(&backup.spec, &seen, *purpose, &refusal, now);
+            }
+            Some(pause)
         }
     };
     if backup.status.as_ref() != Some(&decision.status) {

@@ -83,6 +83,24 @@ pub(crate) async fn apply(client: &Client, object: &Value) -> kube::Result<Dynam
         .await
 }
 
+/// Returns why the API server would not accept this object. Writes nothing.
+pub(crate) async fn refusal(client: &Client, object: &Value) -> Option<String> {
+    let parameters = PatchParams::apply(FIELD_MANAGER).dry_run();
+    let api = api_of(client, object);
+    let tried = api
+        .patch(name_of(object), &parameters, &Patch::Apply(object))
+        .await;
+    tried.err().map(|error| error_text(&error))
+}
+
+/// Returns the words of the API server, or why it did not respond.
+pub(crate) fn error_text(error: &kube::Error) -> String {
+    match error {
+        kube::Error::Api(status) => status.message.clone(),
+        other => other.to_string(),
+    }
+}
+
 /// Deletes the object with this kind and name.
 pub(crate) async fn delete(client: &Client, object: &Value) -> kube::Result<()> {
     let parameters = DeleteParams::default();

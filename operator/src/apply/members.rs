@@ -4,7 +4,7 @@ use anyhow::anyhow;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim};
 use kube::api::{DeleteParams, PropagationPolicy};
-use metastore_operator_api::{QuantityText, names};
+use metastore_operator_api::{QuantityText, TlsMode, names};
 use metastore_operator_core::{FORCED_TEMPLATE_HASH, MemberPhase, PASSWORD_HASH_PREFIX, Start};
 use metastore_operator_resources::{
     MemberStart, claim, config_map, mount_root_password, stateful_set,
@@ -105,6 +105,20 @@ impl Applier<'_> {
         };
         let client = &self.context.client;
         apply(client, &config_map(self.cluster, name, &start)).await?;
+        let is_unmarked = member
+            .claim
+            .as_ref()
+            .is_some_and(|claim| !claim.requires_peer_tls);
+        if is_unmarked && self.cluster.spec.tls.peer.mode == TlsMode::Required {
+            let change =
+                json!({"metadata": {"annotations": {(names::PEER_TLS_ANNOTATION): "true"}}});
+            merge(
+                &self.api::<PersistentVolumeClaim>(),
+                &names::claim(name),
+                &change,
+            )
+            .await?;
+        }
         let replicas = member.wanted_replicas;
         let set = stateful_set(self.cluster, name, member.phase.as_str(), replicas, restore)
             .map_err(|message| anyhow!(message))?;

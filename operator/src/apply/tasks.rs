@@ -6,13 +6,16 @@ use anyhow::{anyhow, bail};
 use futures::future::try_join_all;
 use kube::ResourceExt;
 use kube::api::Api;
-use metastore_operator_api::{JobPhase, MetaStoreTask, RestoreSource, TaskStatus, names};
+use metastore_operator_api::{
+    JobPhase, MetaStoreTask, RestoreSource, TaskStatus, conditions, names,
+};
 use metastore_operator_core::TaskStep;
 use metastore_operator_resources::{JobMaker, JobOwner};
 use serde_json::json;
 
 use super::Applier;
 use crate::connections;
+use crate::job_state::end_held_job;
 use crate::kubernetes::{apply, uid_of, write_status};
 use crate::long_calls::Outcome;
 use crate::member_client::{CallError, KeysHash, MemberClient};
@@ -135,7 +138,23 @@ impl Applier<'_> {
                 self.finish(&mut status, phase, result);
             }
             TaskStep::TryRestore => self.try_restore(&task).await?,
-            TaskStep::BackUpFirst => self.back_up_first(&task).await?,
+            TaskStep::BackUpFirst => {
+                // The backup may need the room of the trial's Pod in a quota. So the task keeps the result, and the Job can go.
+                status.conditions = vec![metastore_operator_core::condition(
+                    conditions::VERIFIED,
+                    Some(true),
+                    conditions::reasons::AS_EXPECTED,
+                    "the test restore has succeeded".to_owned(),
+                    status.observed_generation.unwrap_or(0),
+                    &status.conditions,
+                    self.now,
+                )];
+                self.write_task(&api, &task, status).await?;
+                let trial = trial_job(self.cluster.name, &uid_of(&task));
+                end_held_job(&self.context.client, self.cluster.namespace, &trial).await?;
+                self.back_up_first(&task).await?;
+                return Ok(true);
+            }
             TaskStep::Finish { phase, result } => self.finish(&mut status, *phase, result.clone()),
         }
         self.write_task(&api, &task, status).await?;
@@ -205,7 +224,6 @@ impl Applier<'_> {
     }
 
     fn finish(&self, status: &mut TaskStatus, phase: JobPhase, result: String) {
-        use metastore_operator_api::conditions;
         status.phase = phase;
         status.finished_at = Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(
             self.now,

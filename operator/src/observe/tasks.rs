@@ -2,14 +2,16 @@
 
 use kube::ResourceExt;
 use kube::api::{Api, ListParams};
-use metastore_operator_api::{JobPhase, MetaStoreBackup, MetaStoreTask};
-use metastore_operator_core::{Identity, JobPurpose, RestoreObservation, TaskObservation};
-use metastore_operator_resources::Cluster;
+use metastore_operator_api::{JobPhase, MetaStoreBackup, MetaStoreTask, conditions};
+use metastore_operator_core::{
+    Identity, JobPurpose, JobReport, JobState, RestoreObservation, TaskObservation,
+};
+use metastore_operator_resources::{Cluster, claim};
 
 use super::backups::artifact;
 use crate::context::Context;
 use crate::job_state::job_state;
-use crate::kubernetes::uid_of;
+use crate::kubernetes::{refusal, uid_of};
 
 pub(crate) async fn observe(
     context: &Context,
@@ -84,18 +86,26 @@ pub(crate) async fn observe_restore(
         .await?;
     let job = trial_job(cluster.name, &task.uid);
     let client = &context.client;
-    let trial = job_state(
-        client,
-        cluster.namespace,
-        &job,
-        &task.uid,
-        JobPurpose::Verify,
-    )
-    .await?;
+    let mut noted = task.status.conditions.iter();
+    let trial = match noted.any(|condition| condition.type_ == conditions::VERIFIED) {
+        true => JobState::Succeeded(JobReport::Verify(Default::default())),
+        false => {
+            job_state(
+                client,
+                cluster.namespace,
+                &job,
+                &task.uid,
+                JobPurpose::Verify,
+            )
+            .await?
+        }
+    };
+    let claim = claim(cluster, &format!("{}-new", cluster.name));
     Ok(Some(RestoreObservation {
         task: task.name.clone(),
         source: source.await?,
         trial,
+        claim_refusal: refusal(client, &claim).await,
         safety_backup: safety.map(|backup| backup.status.unwrap_or_default().phase),
     }))
 }

@@ -41,6 +41,7 @@ pub(crate) fn claim(claim: &PersistentVolumeClaim) -> ClaimObservation {
             .spec
             .as_ref()
             .and_then(|spec| spec.storage_class_name.clone()),
+        requires_peer_tls: claim.annotations().contains_key(names::PEER_TLS_ANNOTATION),
         is_lost: phase == Some("Lost"),
         is_deleting: claim.metadata.deletion_timestamp.is_some(),
     }

@@ -54,6 +54,8 @@ struct World {
     addresses: Addresses,
     /// A webhook writes these fields into the object with this path.
     webhook: Option<(&'static str, Value)>,
+    /// A container of a service mesh keeps the Pods of Jobs running.
+    has_sidecars: bool,
     /// Members take for ever to answer this call.
     slow_method: Option<&'static str>,
 }
@@ -254,7 +256,7 @@ impl World {
     fn end_jobs(&mut self) {
         for (path, object) in &mut self.objects {
             if path.starts_with("jobs/") {
-                object["status"] = json!({"succeeded": 1});
+                object["status"] = json!({"succeeded": 1, "active": u8::from(self.has_sidecars)});
             } else if path.starts_with("metastorebackups/") {
                 object["status"]["phase"] = json!("Succeeded");
             }
@@ -417,7 +419,11 @@ async fn answer(server: &Arc<Server>, request: Request) -> Response {
         return StatusCode::NOT_FOUND.into_response();
     };
     let words: Vec<_> = rest.split('/').collect();
-    if words[0] == "events" && parts.method != Method::GET {
+    let is_dry_run = parts
+        .uri
+        .query()
+        .is_some_and(|query| query.contains("dryRun"));
+    if is_dry_run || words[0] == "events" && parts.method != Method::GET {
         return axum::Json(body).into_response();
     }
     let or_missing = |object: Option<Value>| {

@@ -20,6 +20,8 @@ pub const MANAGED_BY: &str = "metastore-operator";
 pub const PAUSED_ANNOTATION: &str = "metastore.io/paused";
 /// Annotation in `spec.pods.annotations` of a cluster: a new value restarts all members.
 pub const RESTARTED_ANNOTATION: &str = "metastore.io/restarted-at";
+/// Annotation on a volume claim: its member has run with nothing but TLS between members. It outlives the identity.
+pub const PEER_TLS_ANNOTATION: &str = "metastore.io/requires-peer-tls";
 /// Annotation on a schedule: a new value starts one backup now.
 pub const RUN_NOW_ANNOTATION: &str = "metastore.io/run-now";
 /// Annotation on a backup: `"true"` deletes the artifact, and then the object. Nothing else deletes an artifact.

@@ -219,7 +219,7 @@ pub struct TaskStatus {
     /// When it ended.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub finished_at: Option<Time>,
-    /// The condition Complete.
+    /// The condition Complete. During a restore, Verified after its test restore.
     #[serde(default)]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,

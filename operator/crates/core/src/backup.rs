@@ -18,6 +18,8 @@ const WAIT_INTERVAL: Duration = Duration::from_secs(10);
 const DELETION_RETRY_MIN: SignedDuration = SignedDuration::from_hours(1);
 /// Longest time between two attempts.
 const DELETION_RETRY_MAX: SignedDuration = SignedDuration::from_hours(7 * 24);
+/// Longest pause before a Job that Kubernetes has refused is created again.
+const REFUSED_RETRY_MAX: Duration = Duration::from_secs(300);
 /// So many letters of an object's uid are part of the path of its artifact.
 const UID_LETTERS: usize = 8;
 
@@ -122,6 +124,31 @@ pub fn decide_backup(
     BackupDecision { action, status }
 }
 
+/// Returns the status of a backup whose Job Kubernetes has refused, and the time until the next try. The pauses double.
+pub fn after_refused_job(
+    spec: &BackupSpec,
+    seen: &BackupObservation,
+    purpose: JobPurpose,
+    refusal: &str,
+    now: Timestamp,
+) -> (BackupStatus, Duration) {
+    let status = seen.status.clone();
+    let mut next = Next {
+        spec,
+        seen,
+        now,
+        status,
+    };
+    let (kind, is_so) = match purpose {
+        JobPurpose::Backup => (conditions::COMPLETE, None),
+        JobPurpose::Verify => (conditions::VERIFIED, None),
+        JobPurpose::Delete => (conditions::DELETED, Some(false)),
+    };
+    next.say(kind, is_so, reasons::JOB_WAITS, refusal);
+    let pause = next.age_of_last_condition().unsigned_abs();
+    (next.status, pause.clamp(WAIT_INTERVAL, REFUSED_RETRY_MAX))
+}
+
 struct Next<'a> {
     spec: &'a BackupSpec,
     seen: &'a BackupObservation,
@@ -150,6 +177,12 @@ impl Next<'_> {
         );
         self.status.conditions.retain(|old| old.type_ != kind);
         self.status.conditions.push(new);
+    }
+
+    fn age_of_last_condition(&self) -> SignedDuration {
+        let said = self.status.conditions.last();
+        let since = said.map_or(self.now, |condition| condition.last_transition_time.0);
+        self.now.duration_since(since)
     }
 
     fn begin(&mut self) -> BackupAction {
@@ -328,9 +361,7 @@ impl Next<'_> {
             reasons::DELETION_FAILED,
             message,
         );
-        let said = self.status.conditions.last();
-        let since = said.map_or(self.now, |condition| condition.last_transition_time.0);
-        let pause = self.now.duration_since(since);
+        let pause = self.age_of_last_condition();
         let pause = pause.clamp(DELETION_RETRY_MIN, DELETION_RETRY_MAX);
         let next = Time(self.now + pause);
         let retry_at = self.status.deletion_retry_at.get_or_insert(next).0;

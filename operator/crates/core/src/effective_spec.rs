@@ -42,6 +42,8 @@ impl EffectiveSpec {
         };
         let good = identity.and_then(good_spec);
         let good_mode = good.as_ref().map(|good| good.tls.peer.mode);
+        let had_only_tls = around.claims.iter().any(|claim| claim.requires_peer_tls);
+        let good_mode = good_mode.or((has_members && had_only_tls).then_some(TlsMode::Required));
         let good_quota = good.as_ref().and_then(|good| good.config.quota.clone());
         spec.tls.peer.mode = next_tls_mode(good_mode, has_members, spec.tls.peer.mode);
         if spec.version.is_none() {
@@ -102,7 +104,9 @@ impl EffectiveSpec {
         let identity = around.identity.as_ref()?;
         let good = good_spec(identity)?;
         let is_operators = identity.good_spec.as_ref() == Some(&seen.spec_text);
-        let is_tried = |bad: &BadTemplate| is_operators && bad.is_retry_due(now);
+        // The only member of a restore must not be the one that tries.
+        let may_try = is_operators && identity.restore.is_none();
+        let is_tried = |bad: &BadTemplate| may_try && bad.is_retry_due(now);
         let bad = identity.bad_template.as_ref();
         let bad = bad.filter(|bad| bad.is_of(seen) && !is_tried(bad));
         let why = rejection(&self.spec, seen).or_else(|| {

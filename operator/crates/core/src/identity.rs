@@ -59,6 +59,7 @@ pub fn change_identity(
                 restored: identity.restored,
                 good_spec: identity.good_spec,
                 good_template: identity.good_template,
+                bad_template: identity.bad_template,
                 restore: identity.restore.map(|record| RestoreRecord {
                     is_clearing: false,
                     ..record

@@ -250,6 +250,8 @@ pub struct RestoreObservation {
     pub source: Result<RestoreSource, String>,
     /// The Job that restores it on trial.
     pub trial: JobState,
+    /// Why Kubernetes would refuse the volume claim of the new first member. `None`: it would accept it.
+    pub claim_refusal: Option<String>,
     /// The backup of the present data. `None`: there is none yet.
     pub safety_backup: Option<JobPhase>,
 }
@@ -374,6 +376,8 @@ pub struct ClaimObservation {
     pub waiting_reason: Option<String>,
     /// Its storage class.
     pub storage_class: Option<String>,
+    /// Its member has run with nothing but TLS between members.
+    pub requires_peer_tls: bool,
     /// Its volume is gone for good.
     pub is_lost: bool,
     /// It is being deleted.

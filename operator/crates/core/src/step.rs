@@ -6,7 +6,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use metastore_operator_api::{ClusterSpec, ClusterStatus};
 
-use crate::action::Action;
+use crate::action::{Action, TaskStep};
 use crate::classify::{Class, classify};
 use crate::observation::{Identity, Observation};
 use crate::rejection::rejection;
@@ -189,6 +189,11 @@ impl Step {
                 // The members of a full store are the way out of it.
                 what: match action {
                     Action::GrowClaim { .. } => Part::Volumes,
+                    // The operator looks after the members until a restore can begin.
+                    Action::Task {
+                        step: TaskStep::TryRestore | TaskStep::BackUpFirst,
+                        ..
+                    } => Part::Nothing,
                     _ => part,
                 },
                 why,

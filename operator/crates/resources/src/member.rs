@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::{
     Affinity, PodAffinityTerm, PodTemplateSpec, WeightedPodAffinityTerm,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
-use metastore_operator_api::{RestoreSource, Spread, names};
+use metastore_operator_api::{RestoreSource, Spread, TlsMode, names};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
@@ -361,7 +361,11 @@ fn add_restore(cluster: &Cluster<'_>, member: &str, restore: &SeedRestore, pod: 
     if let Some(resources) = &jobs.resources {
         container["resources"] = json!(resources);
     }
-    pod["initContainers"] = json!([container]);
+    // Those of the owner come first: they may prepare the volume.
+    match pod["initContainers"].as_array_mut() {
+        Some(containers) => containers.push(container),
+        None => pod["initContainers"] = json!([container]),
+    }
     if let Some(list) = pod["volumes"].as_array_mut() {
         list.extend(volumes);
     }
@@ -388,6 +392,9 @@ pub fn claim(cluster: &Cluster<'_>, member: &str) -> Value {
     let storage = &cluster.spec.storage;
     let mut metadata = cluster.lasting_metadata(&names::claim(member));
     metadata["labels"][names::MEMBER_LABEL] = json!(member);
+    if cluster.spec.tls.peer.mode == TlsMode::Required {
+        metadata["annotations"][names::PEER_TLS_ANNOTATION] = json!("true");
+    }
     let mut claim = json!({
         "apiVersion": "v1",
         "kind": "PersistentVolumeClaim",

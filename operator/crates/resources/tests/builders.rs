@@ -319,6 +319,15 @@ fn a_restore_runs_like_the_jobs_that_made_and_tried_the_backup() {
         bump_revision: 0,
         min_revision: 0,
     };
+    let overlay = json!({"podOverlay": {"spec": {"initContainers": [{"name": "own"}]}}});
+    with(&spec(overlay), |cluster| {
+        let set = stateful_set(cluster, "a", "forming", 1, Some(&restore)).unwrap();
+        let containers = &set["spec"]["template"]["spec"]["initContainers"];
+        assert_eq!(
+            [&containers[0]["name"], &containers[1]["name"]],
+            ["own", "restore"]
+        );
+    });
     let with_resources = json!({"resources": {"limits": {"memory": "2Gi"}}});
     for spec in [spec(json!({})), spec(with_resources), secure_spec()] {
         with(&spec, |cluster| {

@@ -124,26 +124,8 @@ const LIFE: &[Chapter] = &[
     },
     Chapter {
         title: "the data of a backup comes back",
-        happens: |world| {
-            world.facts.restores += 1;
-            let task = json!({
-                "apiVersion": "metastore.io/v1alpha1",
-                "kind": "MetaStoreTask",
-                "metadata": {"name": "f", "namespace": "n", "uid": "01234567-8", "generation": 1},
-                "spec": {"clusterRef": {"name": "c"}, "restoreInPlace": {
-                    "acceptDataLoss": "7777",
-                    "source": {"store": {"pvc": {"claimName": "backups"}}, "artifact": "n/c/1/a.db"},
-                }},
-            });
-            world.objects.insert("metastoretasks/f".to_owned(), task);
-        },
-        is_over: |world| {
-            has_voters(world, 3)
-                && world.facts.formed == 1 + world.facts.restores
-                && world.object("metastoretasks/f")["status"]["phase"] == "Succeeded"
-                && world.object("metastorebackups/c-01234567")["status"]["phase"] == "Succeeded"
-                && condition_is(world, "AllMembersUpdated", "True")
-        },
+        happens: restore,
+        is_over: |world| is_restored(world) && condition_is(world, "AllMembersUpdated", "True"),
     },
     Chapter {
         title: "no authentication",
@@ -200,6 +182,27 @@ pub(super) async fn unfold(
     };
     chapter.begin(stage);
     chapter.unfold(stage, "nothing else happens").await;
+}
+
+pub(super) fn restore(world: &mut World) {
+    world.facts.restores += 1;
+    let task = json!({
+        "apiVersion": "metastore.io/v1alpha1",
+        "kind": "MetaStoreTask",
+        "metadata": {"name": "f", "namespace": "n", "uid": "01234567-8", "generation": 1},
+        "spec": {"clusterRef": {"name": "c"}, "restoreInPlace": {
+            "acceptDataLoss": "7777",
+            "source": {"store": {"pvc": {"claimName": "backups"}}, "artifact": "n/c/1/a.db"},
+        }},
+    });
+    world.objects.insert("metastoretasks/f".to_owned(), task);
+}
+
+pub(super) fn is_restored(world: &World) -> bool {
+    has_voters(world, 3)
+        && world.facts.formed == 1 + world.facts.restores
+        && world.object("metastoretasks/f")["status"]["phase"] == "Succeeded"
+        && world.object("metastorebackups/c-01234567")["status"]["phase"] == "Succeeded"
 }
 
 pub(super) fn spec(world: &mut World) -> &mut Value {

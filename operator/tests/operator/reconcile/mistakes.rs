@@ -2,7 +2,7 @@
 
 use metastore_operator::testing::{backup_pass, schedule_pass};
 
-use super::lives::{condition_is, grown, has_voters, spec, unfold};
+use super::lives::{condition_is, grown, has_voters, is_restored, restore, spec, unfold};
 use super::*;
 
 fn has(world: &World, path: &str) -> bool {
@@ -134,14 +134,30 @@ async fn volumes_and_the_spec_bring_everything_back() {
     let stage = with_authentication().await;
     unfold(
         &stage,
-        "only the volumes are left, and the object is applied again",
+        "only the volumes are left, and the object is applied again with a typo",
         |world| {
             world.objects.retain(|path, _| {
                 path.starts_with("persistentvolumeclaims/")
                     || path.starts_with("metastoreclusters/")
             });
             world.at("metastoreclusters/c")["status"] = Value::Null;
+            spec(world)["image"]["repository"] = json!("nowhere");
         },
+        |world| world.all("statefulsets").count() == 3,
+    )
+    .await;
+    for path in stage.paths("configmaps") {
+        let config = stage.get(&path)["data"][CONFIG_FILE].clone();
+        let mut lines = config.as_str().unwrap().lines();
+        let urls = lines
+            .find(|line| line.contains("listen-peer-urls"))
+            .unwrap();
+        assert!(!urls.contains("http://"), "{urls}");
+    }
+    unfold(
+        &stage,
+        "the typo is corrected",
+        |world| spec(world)["image"]["repository"] = json!("a"),
         knows_all_passwords,
     )
     .await;
@@ -565,7 +581,7 @@ async fn a_cluster_without_a_version_keeps_the_one_that_it_has() {
 }
 
 #[tokio::test]
-async fn backups_are_made_while_a_bad_spec_stands() {
+async fn backups_are_made_and_restored_while_a_bad_spec_stands() {
     let stage = grown().await;
     spec(&mut stage.server.world.lock())["recovery"]["memberReplacement"]["unhealthyAfter"] =
         json!("0s");
@@ -593,10 +609,53 @@ async fn backups_are_made_while_a_bad_spec_stands() {
     let previous = (stage.server.world.lock().objects).insert(path, backup.clone());
     assert_eq!(previous, None);
     let backup = serde_json::from_value(backup).unwrap();
+    stage.server.weather.lock().grudge = Some(("PATCH", "/jobs/", 403));
+    backup_pass(&backup, &stage.context).await.unwrap();
+    let waits = &stage.get("metastorebackups/b")["status"]["conditions"][0];
+    assert_eq!(
+        [&waits["reason"], &waits["message"]],
+        ["JobWaits", "refused with 403"]
+    );
+    stage.server.weather.lock().grudge = None;
     backup_pass(&backup, &stage.context).await.unwrap();
     let container = &stage.get("jobs/b-backup")["spec"]["template"]["spec"]["containers"][0];
     assert_eq!(container["name"], "agent");
     assert_eq!(container["resources"], Value::Null);
+
+    // Without a new generation of the spec, which the operator would try again.
+    restore(&mut stage.server.world.lock());
+    for _ in 0..3 * PASSES_MAX {
+        stage.try_pass().await;
+        if is_restored(&stage.server.world.lock()) {
+            return;
+        }
+    }
+    panic!("{:#}", stage.get("metastoreclusters/c")["status"]);
+}
+
+#[tokio::test]
+async fn a_restore_keeps_the_members_until_there_is_room_for_its_volume() {
+    let stage = grown().await;
+    let members = stage.paths("statefulsets");
+    stage.server.weather.lock().grudge = Some(("PATCH", "/persistentvolumeclaims/", 403));
+    restore(&mut stage.server.world.lock());
+    stage.settle().await;
+    assert_eq!(stage.paths("statefulsets"), members);
+    let status = stage.get("metastoreclusters/c")["status"].to_string();
+    assert!(
+        status.contains("a new volume beside the old ones: refused with 403"),
+        "{status}"
+    );
+    stage.server.weather.lock().grudge = None;
+    unfold(&stage, "the quota is raised", |_| {}, is_restored).await;
+}
+
+#[tokio::test]
+async fn a_restore_ends_its_trial_although_a_sidecar_runs() {
+    let stage = grown().await;
+    stage.server.world.lock().has_sidecars = true;
+    unfold(&stage, "a restore", restore, is_restored).await;
+    assert_eq!(stage.paths("jobs"), [""; 0]);
 }
 
 /// Its first member reads it again after each failure.

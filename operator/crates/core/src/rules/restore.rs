@@ -93,6 +93,11 @@ fn prepare(context: &Context<'_>) -> Option<Step> {
         }
         JobState::Succeeded(_) => {}
     }
+    if let Some(refusal) = &observed.claim_refusal {
+        return hold(&format!(
+            "the restore needs a new volume beside the old ones: {refusal}"
+        ));
+    }
     let serves = matches!(context.class, Class::Healthy | Class::Degraded);
     match observed.safety_backup {
         _ if !wanted.safety_backup => {}

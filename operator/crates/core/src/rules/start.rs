@@ -7,6 +7,7 @@ use crate::action::{Action, IdentityChange, Start};
 use crate::classify::listed_of;
 use crate::observation::{MemberObservation, MemberPhase, Observation, TaskObservation};
 use crate::questions::with_cause;
+use crate::rules::rollout::restart_failed_member;
 use crate::step::{Context, Part, Step};
 
 /// Writes Services, budgets, certificates and the like. Members wait for them only before the first one exists.
@@ -127,9 +128,17 @@ fn adopt_identity(context: &Context<'_>) -> Step {
             if let Some(advice) = label_advice(seen) {
                 return Step::rest(Part::Cluster, advice);
             }
-            "the identity ConfigMap is missing, and no member reports a cluster id"
+            // The owner may have corrected the spec with which no member started.
+            if let Some(step) = restart_failed_member(context) {
+                return step;
+            }
+            let why = "the identity ConfigMap is missing, and no member reports a cluster id";
+            seen.members
+                .first()
+                .map_or_else(|| why.to_owned(), |first| with_cause(context, why, first))
         }
-        _ => "the identity ConfigMap is missing, and the members report different cluster ids",
+        _ => "the identity ConfigMap is missing, and the members report different cluster ids"
+            .to_owned(),
     };
     Step::hold(Part::Cluster, why)
 }

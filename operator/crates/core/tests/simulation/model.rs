@@ -402,6 +402,7 @@ impl World {
                     task: task.name.clone(),
                     source: Ok(wanted.source.clone().unwrap()),
                     trial: self.trial.clone(),
+                    claim_refusal: None,
                     safety_backup: self.safety_backup,
                 })
             }),
