@@ -282,7 +282,6 @@ impl Consensus {
     /// See [`ProposeError`].
     pub async fn propose(&self, command: Bytes) -> Result<LogPosition, ProposeError> {
         let inner = &*self.inner;
-        let pending = Pending::start(&inner.counters);
         self.until_confirmed()
             .await
             .map_err(|leader| ProposeError::NotLeader { leader })?;
@@ -293,7 +292,7 @@ impl Consensus {
             .client_write_ff(Command(command), Some(responder))
             .await
             .map_err(|_| ProposeError::Stopped)?;
-        pending.end(self.propose_answer(answer.await))
+        self.propose_answer(answer.await)
     }
 
     /// As [`Self::propose`], but only while this member leads in `term`.
@@ -306,7 +305,6 @@ impl Consensus {
         term: u64,
     ) -> Result<LogPosition, ProposeError> {
         let inner = &*self.inner;
-        let pending = Pending::start(&inner.counters);
         self.until_confirmed()
             .await
             .map_err(|leader| ProposeError::NotLeader { leader })?;
@@ -319,7 +317,7 @@ impl Consensus {
             .responder(responder)
             .await
             .map_err(|_| ProposeError::Stopped)?;
-        pending.end(self.propose_answer(answer.await))
+        self.propose_answer(answer.await)
     }
 
     fn propose_answer(
@@ -418,7 +416,6 @@ impl Consensus {
         command: Bytes,
     ) -> Result<LogPosition, ChangeError> {
         let inner = &*self.inner;
-        let pending = Pending::start(&inner.counters);
         self.until_leader(Leadership::is_settled)
             .await
             .map_err(|leader| ChangeError::NotLeader { leader })?;
@@ -448,7 +445,7 @@ impl Consensus {
         }
         let changed = inner.raft.append_membership(after, payload, [unchanged]);
         match tokio::time::timeout(inner.options.change_timeout, changed).await {
-            Ok(result) => pending.end(self.change_result(result)),
+            Ok(result) => self.change_result(result),
             Err(_) => Err(ChangeError::TimedOut),
         }
     }
@@ -754,41 +751,6 @@ impl Consensus {
     /// State of the log.
     pub fn log_state(&self) -> LogState {
         self.inner.log.state()
-    }
-}
-
-/// Counts a proposal that has no result yet.
-struct Pending<'a> {
-    counters: &'a Counters,
-    succeeded: bool,
-}
-
-impl<'a> Pending<'a> {
-    fn start(counters: &'a Counters) -> Self {
-        counters.proposals.fetch_add(1, Ordering::Relaxed);
-        counters.proposals_pending.fetch_add(1, Ordering::Relaxed);
-        Self {
-            counters,
-            succeeded: false,
-        }
-    }
-
-    fn end<T, E>(mut self, result: Result<T, E>) -> Result<T, E> {
-        self.succeeded = result.is_ok();
-        result
-    }
-}
-
-impl Drop for Pending<'_> {
-    fn drop(&mut self) {
-        self.counters
-            .proposals_pending
-            .fetch_sub(1, Ordering::Relaxed);
-        if !self.succeeded {
-            self.counters
-                .proposals_failed
-                .fetch_add(1, Ordering::Relaxed);
-        }
     }
 }
 

@@ -11,9 +11,6 @@ use tokio::time::Instant;
 /// Counters as they are kept; all of them only grow.
 #[derive(Default)]
 pub(crate) struct Counters {
-    pub(crate) proposals: AtomicU64,
-    pub(crate) proposals_failed: AtomicU64,
-    pub(crate) proposals_pending: AtomicU64,
     pub(crate) entries_appended: AtomicU64,
     pub(crate) leader_changes: AtomicU64,
     pub(crate) read_index_rounds: AtomicU64,
@@ -143,9 +140,6 @@ impl Counters {
     pub(crate) fn read(&self) -> CounterValues {
         let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         CounterValues {
-            proposals: load(&self.proposals),
-            proposals_failed: load(&self.proposals_failed),
-            proposals_pending: load(&self.proposals_pending),
             entries_appended: load(&self.entries_appended),
             leader_changes: load(&self.leader_changes),
             read_index_rounds: load(&self.read_index_rounds),
@@ -179,16 +173,10 @@ impl Counters {
     }
 }
 
-/// Numbers for metrics; all but `proposals_pending` and round trips only grow while the member
+/// Numbers for metrics; all but round trips only grow while the member
 /// runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CounterValues {
-    /// Proposals made on this member, membership changes included.
-    pub proposals: u64,
-    /// Proposals that ended with an error.
-    pub proposals_failed: u64,
-    /// Proposals that have no result yet.
-    pub proposals_pending: u64,
     /// Entries appended to this member's log.
     pub entries_appended: u64,
     /// Times that a leader was seen that is not the one before.

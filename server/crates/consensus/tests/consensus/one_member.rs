@@ -24,8 +24,6 @@ async fn a_sole_member_elects_itself_proposes_and_reads() {
     assert_eq!(status.applied.unwrap().index, second.index);
     assert_eq!(consensus.term(), status.term);
     assert!(consensus.progress().is_empty());
-    assert_eq!(consensus.counters().proposals, 2);
-    assert_eq!(consensus.counters().proposals_pending, 0);
     // Forming the cluster again changes nothing.
     cluster.stop(1).await;
     let log = open_log(&cluster.directory.path().join("1/log"), 1);

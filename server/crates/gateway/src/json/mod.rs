@@ -8,8 +8,6 @@
 //! * [`transcode`]: JSON to protobuf and back.
 //! * [`websocket`]: streams in both directions for browsers.
 
-mod binary_metadata;
-mod method_override;
 mod routes;
 mod transcode;
 mod websocket;
@@ -96,20 +94,7 @@ impl<S: Callee> Gateway<S> {
         &self,
         request: Request<RequestBody>,
     ) -> Result<Response<ResponseBody>, Status> {
-        let (mut parts, body) = request.into_parts();
-        if let Some(method) = method_override::method(&parts) {
-            method_override::read_form(&parts, body).await?;
-            parts.method = method;
-            return self.answer_as(parts, RequestBody::empty()).await;
-        }
-        self.answer_as(parts, body).await
-    }
-
-    async fn answer_as(
-        &self,
-        parts: request::Parts,
-        body: RequestBody,
-    ) -> Result<Response<ResponseBody>, Status> {
+        let (parts, body) = request.into_parts();
         let route = match find_route(&parts) {
             Ok(route) => route,
             Err(status) => {
@@ -119,10 +104,6 @@ impl<S: Callee> Gateway<S> {
         };
         let too_late = || Status::deadline_exceeded("context deadline exceeded");
         let deadline = timeout(&parts.headers)?;
-        if let Err(status) = binary_metadata::check(&parts.headers) {
-            body.discard_announced().await;
-            return Err(status);
-        }
         if deadline.is_some_and(|limit| limit < TIMEOUT_MIN) {
             body.discard_announced().await;
             return Err(too_late());
