@@ -159,10 +159,7 @@ fn open_store(store: &BackupStore) -> anyhow::Result<Arc<dyn ObjectStore>> {
     } else if let Some(pvc) = &store.pvc {
         let folder = std::env::var("METASTORE_BACKUP_FOLDER")
             .unwrap_or_else(|_| BACKUP_VOLUME_FOLDER.into());
-        (
-            Arc::new(LocalFileSystem::new_with_prefix(folder)?),
-            &pvc.prefix,
-        )
+        (Arc::new(LocalFileSystem::new_with_prefix(folder)?), &pvc.prefix)
     } else {
         bail!("the store is neither s3, gcs, azure nor pvc");
     };
@@ -188,9 +185,8 @@ async fn backup(settings: &AgentSettings) -> anyhow::Result<BackupReport> {
             .context("the snapshot cannot be read")?;
     // Compacted in between: then there is nothing to compare with, and the checksum has to do.
     let hash = client.hash_kv(status.revision).await.ok();
-    let (size_bytes, sha256) = upload(settings, &store, &file)
-        .await
-        .context("the artifact was not stored")?;
+    let (size_bytes, sha256) =
+        upload(settings, &store, &file).await.context("the artifact was not stored")?;
     let report = BackupReport {
         artifact: settings.artifact.clone(),
         cluster: settings.cluster.clone(),
@@ -239,9 +235,8 @@ pub async fn download_snapshot(
     let mut stream = heard(silence, client.snapshot()).await??;
     let mut file = tokio::fs::File::create(path).await?;
     let mut is_empty = true;
-    while let Some(part) = heard(silence, stream.message())
-        .await?
-        .context("the snapshot broke off")?
+    while let Some(part) =
+        heard(silence, stream.message()).await?.context("the snapshot broke off")?
     {
         is_empty &= part.blob.is_empty();
         file.write_all(&part.blob).await?;
@@ -287,10 +282,7 @@ async fn download(settings: &AgentSettings, target: &Path) -> anyhow::Result<Bac
         .await
         .with_context(|| format!("{} has no manifest: it is not complete", settings.artifact))?;
     let report: BackupReport = serde_json::from_slice(&manifest.bytes().await?)?;
-    let stream = store
-        .get(&StorePath::from(settings.artifact.as_str()))
-        .await?
-        .into_stream();
+    let stream = store.get(&StorePath::from(settings.artifact.as_str())).await?.into_stream();
     let (name, key) = (settings.artifact.clone(), settings.key()?);
     let mut file = std::fs::File::create(target)?;
     let read = tokio::task::spawn_blocking(move || {
@@ -321,43 +313,24 @@ async fn verify(settings: &AgentSettings) -> anyhow::Result<VerifyReport> {
     let started = Instant::now();
     let target = settings.scratch_folder.join("restored");
     let _ = std::fs::remove_dir_all(&target);
-    utility(&[
-        "snapshot",
-        "restore",
-        &text(&file)?,
-        "--data-dir",
-        &text(&target)?,
-    ])
-    .await
-    .context("the artifact cannot be restored")?;
+    utility(&["snapshot", "restore", &text(&file)?, "--data-dir", &text(&target)?])
+        .await
+        .context("the artifact cannot be restored")?;
     let restore_seconds = i64::try_from(started.elapsed().as_secs()).unwrap_or(i64::MAX);
     // The data in it: etcd's utility reads the file of a data directory, ours the directory.
     let file_of_etcd = target.join("member").join("snap").join("db");
-    let data = if file_of_etcd.exists() {
-        file_of_etcd
-    } else {
-        target
-    };
+    let data = if file_of_etcd.exists() { file_of_etcd } else { target };
     let revision = report.revision.to_string();
     let message = match report.hash_kv {
         None => "restored; there was no hash of the live data to compare with".to_owned(),
         Some(expected) => {
             // Of what was restored, and not of the file that it came from.
-            let output = utility(&[
-                "hashkv",
-                &text(&data)?,
-                "--rev",
-                &revision,
-                "--write-out=json",
-            ])
-            .await?;
+            let output =
+                utility(&["hashkv", &text(&data)?, "--rev", &revision, "--write-out=json"]).await?;
             compare(&report, expected, &serde_json::from_str(&output)?)?
         }
     };
-    Ok(VerifyReport {
-        restore_seconds,
-        message,
-    })
+    Ok(VerifyReport { restore_seconds, message })
 }
 
 /// Compares the restored data with the live data. Two hashes say something only when both were compacted at the same
@@ -371,23 +344,15 @@ pub fn compare(report: &BackupReport, expected: u32, found: &HashKv) -> anyhow::
         return Ok("restored; the live data was compacted before it could be compared".to_owned());
     }
     if found.hash != expected {
-        bail!(
-            "the data differs: HashKV at {revision} is {} and was {expected}",
-            found.hash
-        );
+        bail!("the data differs: HashKV at {revision} is {} and was {expected}", found.hash);
     }
-    Ok(format!(
-        "restored; HashKV at revision {revision} is that of the live data"
-    ))
+    Ok(format!("restored; HashKV at revision {revision} is that of the live data"))
 }
 
 async fn delete(settings: &AgentSettings) -> anyhow::Result<String> {
     let store = open_store(&settings.store)?;
     // The manifest first: what is left after a crash is no backup.
-    for path in [
-        manifest_path(&settings.artifact),
-        StorePath::from(settings.artifact.as_str()),
-    ] {
+    for path in [manifest_path(&settings.artifact), StorePath::from(settings.artifact.as_str())] {
         match store.delete(&path).await {
             Ok(()) | Err(object_store::Error::NotFound { .. }) => {}
             Err(error) => return Err(error.into()),
@@ -422,15 +387,10 @@ async fn restore(settings: &AgentSettings) -> anyhow::Result<String> {
     let _ = std::fs::remove_dir_all(&partial);
     let report = download(settings, &file).await?;
     let cluster = format!("{}={}", settings.name, settings.peer_url);
-    let bump = settings
-        .bump_revision
-        .max(settings.min_revision - report.revision);
+    let bump = settings.bump_revision.max(settings.min_revision - report.revision);
     let bump_text = bump.to_string();
-    let (file_text, partial_text, token) = (
-        text(&file)?,
-        text(&partial)?,
-        read("initial-cluster-token")?,
-    );
+    let (file_text, partial_text, token) =
+        (text(&file)?, text(&partial)?, read("initial-cluster-token")?);
     let mut arguments = vec![
         "snapshot",
         "restore",
@@ -466,10 +426,7 @@ async fn restore(settings: &AgentSettings) -> anyhow::Result<String> {
     restored.context("the artifact cannot be restored")?;
     let _ = std::fs::remove_dir(target);
     std::fs::rename(&partial, target)?;
-    Ok(format!(
-        "restored revision {} of {}",
-        report.revision, report.artifact
-    ))
+    Ok(format!("restored revision {} of {}", report.revision, report.artifact))
 }
 
 /// Writes a file that only its owner may read.
@@ -482,9 +439,7 @@ fn write_secret(path: &Path, text: &str) -> std::io::Result<()> {
 }
 
 fn text(path: &Path) -> anyhow::Result<String> {
-    let text = path
-        .to_str()
-        .ok_or_else(|| anyhow!("{} is no text", path.display()))?;
+    let text = path.to_str().ok_or_else(|| anyhow!("{} is no text", path.display()))?;
     Ok(text.to_owned())
 }
 
@@ -500,11 +455,7 @@ async fn utility(arguments: &[&str]) -> anyhow::Result<String> {
     if !output.status.success() {
         let error = String::from_utf8_lossy(&output.stderr);
         let last: Vec<_> = error.lines().rev().take(3).collect();
-        bail!(
-            "{program} {}: {}",
-            arguments[..2.min(arguments.len())].join(" "),
-            last.join("; ")
-        );
+        bail!("{program} {}: {}", arguments[..2.min(arguments.len())].join(" "), last.join("; "));
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

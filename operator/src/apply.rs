@@ -55,23 +55,19 @@ impl Applier<'_> {
             Action::ApplyStaticObjects => self.apply_static_objects().await,
             Action::SignCertificates => self.sign_certificates().await,
             Action::CreateMember { name, start } => self.create_member(name, start).await,
-            Action::SetStart {
-                name,
-                start,
-                member_id,
-            } => self.set_start(name, start, *member_id).await,
+            Action::SetStart { name, start, member_id } => {
+                self.set_start(name, start, *member_id).await
+            }
             Action::Roll { name } => self.roll(name).await,
             Action::ForceNewCluster { name } => self.force_new_cluster(name).await,
             Action::Scale { name, replicas } => self.scale(name, *replicas).await,
             Action::Fence { name } => self.fence(name).await,
-            Action::DeleteMember {
-                name,
-                deletes_claim,
-            } => self.delete_member(name, *deletes_claim).await,
-            Action::RetireClaim {
-                name,
-                deletes_claim,
-            } => self.retire_claim(name, *deletes_claim).await,
+            Action::DeleteMember { name, deletes_claim } => {
+                self.delete_member(name, *deletes_claim).await
+            }
+            Action::RetireClaim { name, deletes_claim } => {
+                self.retire_claim(name, *deletes_claim).await
+            }
             Action::GrowClaim { name, bytes } => self.grow_claim(name, *bytes).await,
             Action::AddLearner { peer_url, .. } => Ok(self.leader()?.add_learner(peer_url).await?),
             Action::Promote { id, .. } => Ok(self.leader()?.promote(*id).await?),
@@ -114,11 +110,7 @@ impl Applier<'_> {
     }
 
     fn identity(&self) -> anyhow::Result<&Identity> {
-        self.seen
-            .observation
-            .identity
-            .as_ref()
-            .ok_or_else(|| anyhow!("the identity is gone"))
+        self.seen.observation.identity.as_ref().ok_or_else(|| anyhow!("the identity is gone"))
     }
 
     fn member(&self, name: &str) -> Option<&MemberObservation> {
@@ -146,12 +138,7 @@ impl Applier<'_> {
             .observation
             .members
             .iter()
-            .find(|member| {
-                member
-                    .probe
-                    .answer()
-                    .is_some_and(|answer| answer.member_id == id)
-            })
+            .find(|member| member.probe.answer().is_some_and(|answer| answer.member_id == id))
             .and_then(|member| self.seen.clients.get(&member.name))
             .ok_or_else(|| anyhow!("the member {id:x} does not answer"))
     }
@@ -174,17 +161,14 @@ impl Applier<'_> {
             ..ConfigMap::default()
         };
         // Creating, not applying: when there is one already, another operator has formed the cluster.
-        self.api::<ConfigMap>()
-            .create(&PostParams::default(), &map)
-            .await?;
+        self.api::<ConfigMap>().create(&PostParams::default(), &map).await?;
         Ok(())
     }
 
     /// Read, change, write with the version that was read.
     async fn update_identity(&self, change: &IdentityChange) -> anyhow::Result<()> {
         let seen = &self.seen.observation;
-        self.write_identity(|identity| change_identity(identity, change, seen, self.now))
-            .await
+        self.write_identity(|identity| change_identity(identity, change, seen, self.now)).await
     }
 
     async fn write_identity(
@@ -284,11 +268,7 @@ impl Applier<'_> {
             bail!(result);
         }
         let now = self.now;
-        self.write_identity(|identity| Identity {
-            reclaim_started: Some(now),
-            ..identity
-        })
-        .await?;
+        self.write_identity(|identity| Identity { reclaim_started: Some(now), ..identity }).await?;
         Ok(true)
     }
 
@@ -306,12 +286,8 @@ impl Applier<'_> {
     }
 
     async fn defragment(&self, name: &str) -> anyhow::Result<bool> {
-        let client = self
-            .seen
-            .clients
-            .get(name)
-            .ok_or_else(|| anyhow!("{name} has no address"))?
-            .clone();
+        let client =
+            self.seen.clients.get(name).ok_or_else(|| anyhow!("{name} has no address"))?.clone();
         let call = async move {
             client.defragment().await?;
             Ok((JobPhase::Succeeded, String::new()))
@@ -321,8 +297,7 @@ impl Applier<'_> {
         };
         outcome?;
         let now = Timestamp::now().to_string();
-        self.annotate(name, json!({(DEFRAGMENTED_ANNOTATION): now}))
-            .await?;
+        self.annotate(name, json!({(DEFRAGMENTED_ANNOTATION): now})).await?;
         Ok(true)
     }
 
@@ -355,13 +330,8 @@ impl Applier<'_> {
     }
 
     async fn set_finalizer(&self, present: bool) -> anyhow::Result<()> {
-        let mut all: Vec<_> = self
-            .object
-            .finalizers()
-            .iter()
-            .filter(|name| *name != FINALIZER)
-            .cloned()
-            .collect();
+        let mut all: Vec<_> =
+            self.object.finalizers().iter().filter(|name| *name != FINALIZER).cloned().collect();
         if present {
             all.push(FINALIZER.to_owned());
         }
@@ -378,10 +348,7 @@ impl Applier<'_> {
         let api = self.api::<PersistentVolumeClaim>();
         let selector = children_of(self.cluster.name);
         for claim in api.list(&ListParams::default().labels(&selector)).await? {
-            ignore_missing(
-                api.delete(&claim.name_any(), &DeleteParams::default())
-                    .await,
-            )?;
+            ignore_missing(api.delete(&claim.name_any(), &DeleteParams::default()).await)?;
         }
         let secrets = self.api::<Secret>();
         for name in [
@@ -397,11 +364,7 @@ impl Applier<'_> {
             }
         }
         let name = names::identity(self.cluster.name);
-        ignore_missing(
-            self.api::<ConfigMap>()
-                .delete(&name, &DeleteParams::default())
-                .await,
-        )?;
+        ignore_missing(self.api::<ConfigMap>().delete(&name, &DeleteParams::default()).await)?;
         self.set_finalizer(false).await
     }
 }

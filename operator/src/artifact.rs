@@ -84,11 +84,7 @@ pub(crate) struct Hashed<T> {
 
 impl<T> Hashed<T> {
     pub(crate) fn new(inner: T) -> Self {
-        Self {
-            inner,
-            digest: Sha256::new(),
-            bytes: 0,
-        }
+        Self { inner, digest: Sha256::new(), bytes: 0 }
     }
 
     fn note(&mut self, part: &[u8]) {

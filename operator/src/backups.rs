@@ -122,9 +122,7 @@ async fn reconcile_task(
     let age = Timestamp::now().duration_since(finished.0).as_secs();
     let left = task.spec.ttl_seconds_after_finished - age;
     if left > 0 {
-        return Ok(Requeue::requeue(Duration::from_secs(
-            u64::try_from(left).unwrap_or(1),
-        )));
+        return Ok(Requeue::requeue(Duration::from_secs(u64::try_from(left).unwrap_or(1))));
     }
     ignore_missing(api.delete(&task.name_any(), &DeleteParams::default()).await)
         .map_err(anyhow::Error::from)?;
@@ -197,11 +195,7 @@ pub async fn backup_pass(backup: &MetaStoreBackup, context: &Context) -> anyhow:
             ignore_missing(api.delete(&seen.name, &parameters).await)?;
             None
         }
-        BackupAction::Start {
-            purpose,
-            artifact,
-            member,
-        } => {
+        BackupAction::Start { purpose, artifact, member } => {
             let cluster_uid = cluster.as_ref().map(uid_of).unwrap_or_default();
             let cluster = cluster.as_ref().map(|object| Cluster {
                 name: &backup.spec.cluster_ref.name,
@@ -328,16 +322,10 @@ pub async fn schedule_pass(
         restore.backup_ref.as_ref()
     });
     let seen = ScheduleObservation {
-        in_use: restores
-            .chain(seeds)
-            .map(|backup| backup.name.clone())
-            .collect(),
+        in_use: restores.chain(seeds).map(|backup| backup.name.clone()).collect(),
         generation: schedule.metadata.generation.unwrap_or(0),
         created_at: schedule.creation_timestamp().map(|time| time.0),
-        run_now: schedule
-            .annotations()
-            .get(names::RUN_NOW_ANNOTATION)
-            .cloned(),
+        run_now: schedule.annotations().get(names::RUN_NOW_ANNOTATION).cloned(),
         status: schedule.status.clone().unwrap_or_default(),
         backups: own.iter().map(scheduled_backup).collect(),
         name,
@@ -350,13 +338,7 @@ pub async fn schedule_pass(
     // Writing what is there already would wake this controller for nothing.
     if schedule.status.as_ref() != Some(&decision.status) {
         let api: Api<MetaStoreBackupSchedule> = Api::namespaced(context.client.clone(), &namespace);
-        write_status(
-            &api,
-            &seen.name,
-            "MetaStoreBackupSchedule",
-            &decision.status,
-        )
-        .await?;
+        write_status(&api, &seen.name, "MetaStoreBackupSchedule", &decision.status).await?;
     }
     for name in &decision.expired {
         if !context.leadership.is_held() {

@@ -125,10 +125,7 @@ pub(crate) async fn observe(
     cluster: &Cluster<'_>,
     now: Timestamp,
 ) -> kube::Result<CertificatesObservation> {
-    let mut seen = CertificatesObservation {
-        is_ready: true,
-        ..CertificatesObservation::default()
-    };
+    let mut seen = CertificatesObservation { is_ready: true, ..CertificatesObservation::default() };
     let api: Api<Secret> = Api::namespaced(client.clone(), cluster.namespace);
     let renewed_until = now.checked_add(signed(renew_before(cluster)));
     let renewed_until = renewed_until.unwrap_or(Timestamp::MAX);
@@ -226,18 +223,13 @@ impl Shown {
         let data = secret.data.as_ref()?;
         let certificate = &data.get("tls.crt")?.0;
         data.get("tls.key").filter(|key| !key.0.is_empty())?;
-        data.get("ca.crt")
-            .filter(|authority| !authority.0.is_empty())?;
+        data.get("ca.crt").filter(|authority| !authority.0.is_empty())?;
         let (_, pem) = x509_parser::pem::parse_x509_pem(certificate).ok()?;
         let parsed = pem.parse_x509().ok()?;
         let names = parsed.subject_alternative_name().ok()?;
         let names = names.iter().flat_map(|names| &names.value.general_names);
         let (begin, end) = validity(&parsed)?;
-        Some(Self {
-            begin,
-            end,
-            names: names.filter_map(name_of).collect(),
-        })
+        Some(Self { begin, end, names: names.filter_map(name_of).collect() })
     }
 }
 
@@ -255,8 +247,7 @@ fn name_of(name: &GeneralName<'_>) -> Option<String> {
 
 /// A name as a certificate has it: addresses can be written in several ways.
 fn plain(name: &str) -> String {
-    name.parse::<IpAddr>()
-        .map_or_else(|_| name.to_owned(), |address| address.to_string())
+    name.parse::<IpAddr>().map_or_else(|_| name.to_owned(), |address| address.to_string())
 }
 
 /// Writes the named Secrets, and the authorities that they need or that are among them.
@@ -268,9 +259,7 @@ pub(crate) async fn write(
 ) -> anyhow::Result<()> {
     let leaves = leaves(cluster);
     for name in authority_names(&leaves) {
-        let signed = leaves
-            .iter()
-            .filter(|leaf| leaf.authority.as_ref() == Some(name));
+        let signed = leaves.iter().filter(|leaf| leaf.authority.as_ref() == Some(name));
         let signed: Vec<_> = signed.collect();
         if stale.contains(name) || signed.iter().any(|leaf| stale.contains(&leaf.secret)) {
             write_signed(client, cluster, name, &signed, stale, now).await?;
@@ -320,32 +309,22 @@ async fn write_signed(
         };
         let mut secret = secret_object(
             cluster.metadata(&leaf.secret),
-            &[
-                ("tls.crt", certificate),
-                ("tls.key", key),
-                ("ca.crt", authority.trusted()),
-            ],
+            &[("tls.crt", certificate), ("tls.key", key), ("ca.crt", authority.trusted())],
         );
         // That of cert-manager has another type, and Kubernetes lets no type change.
         if let Some(kind) = found.and_then(|found| found.type_) {
             secret["type"] = json!(kind);
         }
         crate::kubernetes::apply(client, &secret).await?;
-        tracing::info!(
-            secret = leaf.secret,
-            namespace = cluster.namespace,
-            "certificate signed"
-        );
+        tracing::info!(secret = leaf.secret, namespace = cluster.namespace, "certificate signed");
     }
     Ok(())
 }
 
 /// A Secret with texts.
 pub fn secret_object(metadata: Value, texts: &[(&str, String)]) -> Value {
-    let data: BTreeMap<_, _> = texts
-        .iter()
-        .map(|(key, text)| (*key, ByteString(text.as_bytes().to_vec())))
-        .collect();
+    let data: BTreeMap<_, _> =
+        texts.iter().map(|(key, text)| (*key, ByteString(text.as_bytes().to_vec()))).collect();
     json!({
         "apiVersion": "v1",
         "kind": "Secret",
@@ -380,11 +359,7 @@ async fn authority(
                 None => vec![("ca.crt", certificate), ("ca.key", key)],
                 // Members trust the new one before it signs, as in each replacement.
                 Some(before) => {
-                    vec![
-                        ("ca.crt", before),
-                        ("next.crt", certificate),
-                        ("next.key", key),
-                    ]
+                    vec![("ca.crt", before), ("next.crt", certificate), ("next.key", key)]
                 }
             };
             let mut metadata = cluster.lasting_metadata(name);
@@ -500,9 +475,7 @@ impl Authority {
             _ => MEMBERS_PAUSE,
         };
         let pause = signed(pause);
-        let is_rested = self
-            .step_at
-            .is_none_or(|step_at| now.duration_since(step_at) >= pause);
+        let is_rested = self.step_at.is_none_or(|step_at| now.duration_since(step_at) >= pause);
         match (&self.next, &self.previous) {
             (Some(_), _) => is_rested.then_some(RotationStep::Switch),
             (None, Some(_)) => is_rested.then_some(RotationStep::Forget),
@@ -576,10 +549,7 @@ impl Authority {
     pub fn issuer(&self) -> anyhow::Result<Issuer<'static, KeyPair>> {
         let next = self.next.as_ref().filter(|_| !self.may_sign());
         let (certificate, key) = next.unwrap_or(&self.current);
-        Ok(Issuer::from_ca_cert_pem(
-            certificate,
-            KeyPair::from_pem(key)?,
-        )?)
+        Ok(Issuer::from_ca_cert_pem(certificate, KeyPair::from_pem(key)?)?)
     }
 
     /// Whether the current authority has signed the certificate of a Secret, and the Secret has all trusted authorities.
@@ -647,12 +617,8 @@ pub fn new_authority(cluster: &Cluster<'_>) -> anyhow::Result<(String, String)> 
     ];
     let now = OffsetDateTime::now_utc();
     // With its time: the old and the new one must not have the same name while both are trusted.
-    let name = format!(
-        "{}.{} MetaStore CA {}",
-        cluster.name,
-        cluster.namespace,
-        now.unix_timestamp()
-    );
+    let name =
+        format!("{}.{} MetaStore CA {}", cluster.name, cluster.namespace, now.unix_timestamp());
     parameters.distinguished_name.push(DnType::CommonName, name);
     parameters.not_before = now - CLOCK_SKEW;
     parameters.not_after = now + time::Duration::days(AUTHORITY_DAYS);
@@ -675,25 +641,18 @@ pub fn sign(
     // Members are clients of each other, and of themselves.
     parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
     if leaf.is_server {
+        parameters.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
         parameters
-            .extended_key_usages
-            .push(ExtendedKeyUsagePurpose::ServerAuth);
-        parameters.subject_alt_names.push(rcgen::SanType::IpAddress(
-            std::net::Ipv4Addr::LOCALHOST.into(),
-        ));
+            .subject_alt_names
+            .push(rcgen::SanType::IpAddress(std::net::Ipv4Addr::LOCALHOST.into()));
     }
     // With client certificates the common name would be the user; root needs a password instead.
-    parameters
-        .distinguished_name
-        .push(DnType::CommonName, "metastore");
+    parameters.distinguished_name.push(DnType::CommonName, "metastore");
     let now = OffsetDateTime::now_utc();
     parameters.not_before = now - CLOCK_SKEW;
     parameters.not_after = now + duration;
     let key = KeyPair::generate()?;
-    Ok((
-        parameters.signed_by(&key, issuer)?.pem(),
-        key.serialize_pem(),
-    ))
+    Ok((parameters.signed_by(&key, issuer)?.pem(), key.serialize_pem()))
 }
 
 /// The client certificate of the operator, from the client Secret.
@@ -710,11 +669,7 @@ pub(crate) async fn client_files(
         return Ok(None);
     };
     let data = secret.data.unwrap_or_default();
-    let file = |key: &str| {
-        data.get(key)
-            .map(|value| value.0.clone())
-            .unwrap_or_default()
-    };
+    let file = |key: &str| data.get(key).map(|value| value.0.clone()).unwrap_or_default();
     Ok(Some(TlsFiles {
         authority: file("ca.crt"),
         certificate: file("tls.crt"),

@@ -43,10 +43,7 @@ pub(crate) async fn take(
         return Ok(Ok(()));
     }
     let note = serde_json::to_string(&before).map_err(kube::Error::SerdeError)?;
-    let after = Way {
-        selector,
-        ports: before.ports.iter().map(led_to_member).collect(),
-    };
+    let after = Way { selector, ports: before.ports.iter().map(led_to_member).collect() };
     merge(&api, name, &change(&service, &before, &after, json!(note))).await?;
     Ok(Ok(()))
 }
@@ -74,16 +71,8 @@ pub(crate) async fn give_back(
         }
     };
     let present = service.spec.as_ref().and_then(|spec| spec.selector.clone());
-    let present = Way {
-        selector: present.unwrap_or_default(),
-        ports: Vec::new(),
-    };
-    merge(
-        &api,
-        name,
-        &change(&service, &present, &former, Value::Null),
-    )
-    .await?;
+    let present = Way { selector: present.unwrap_or_default(), ports: Vec::new() };
+    merge(&api, name, &change(&service, &present, &former, Value::Null)).await?;
     Ok(Ok(()))
 }
 
@@ -110,10 +99,7 @@ fn way(service: &Service) -> Result<Way, &'static str> {
 
 fn is_for_clients(port: &ServicePort) -> bool {
     port.port == i32::from(names::CLIENT_PORT)
-        || port
-            .name
-            .as_ref()
-            .is_some_and(|name| name.contains("client"))
+        || port.name.as_ref().is_some_and(|name| name.contains("client"))
 }
 
 /// The port of a Service as it leads to a member of ours.

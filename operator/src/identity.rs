@@ -51,34 +51,19 @@ pub fn data(identity: &Identity) -> BTreeMap<String, String> {
         bad_template,
         restore,
     } = identity;
-    let mut data = BTreeMap::from([
-        ("seed".to_owned(), seed.clone()),
-        ("token".to_owned(), token.clone()),
-    ]);
+    let mut data =
+        BTreeMap::from([("seed".to_owned(), seed.clone()), ("token".to_owned(), token.clone())]);
     let optional = [
         ("clusterID", cluster_id.map(|id| format!("{id:x}"))),
         ("pending", pending.clone()),
         ("replacing", replacing.clone()),
         ("recovering", recovering.clone()),
-        (
-            "reclaimStarted",
-            reclaim_started.map(|time| time.to_string()),
-        ),
+        ("reclaimStarted", reclaim_started.map(|time| time.to_string())),
         ("restored", restored.clone()),
         ("goodSpec", good_spec.clone()),
         ("goodTemplate", good_template.clone()),
-        (
-            "badTemplate",
-            bad_template
-                .as_ref()
-                .and_then(|bad| serde_json::to_string(bad).ok()),
-        ),
-        (
-            "restore",
-            restore
-                .as_ref()
-                .and_then(|record| serde_json::to_string(record).ok()),
-        ),
+        ("badTemplate", bad_template.as_ref().and_then(|bad| serde_json::to_string(bad).ok())),
+        ("restore", restore.as_ref().and_then(|record| serde_json::to_string(record).ok())),
     ];
     for (key, value) in optional {
         if let Some(value) = value {
@@ -86,10 +71,8 @@ pub fn data(identity: &Identity) -> BTreeMap<String, String> {
         }
     }
     if !replacements.is_empty() {
-        let lines: Vec<_> = replacements
-            .iter()
-            .map(|(name, time)| format!("{name} {time}"))
-            .collect();
+        let lines: Vec<_> =
+            replacements.iter().map(|(name, time)| format!("{name} {time}")).collect();
         data.insert("replacements".to_owned(), lines.join("\n"));
     }
     data

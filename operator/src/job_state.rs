@@ -26,11 +26,7 @@ pub async fn job_state(
     let Some(job) = api.get_opt(name).await? else {
         return Ok(JobState::Missing);
     };
-    if !job
-        .owner_references()
-        .iter()
-        .any(|found| found.uid == owner)
-    {
+    if !job.owner_references().iter().any(|found| found.uid == owner) {
         return Ok(JobState::Running);
     }
     let pods: Api<Pod> = Api::namespaced(client.clone(), namespace);
@@ -54,9 +50,7 @@ pub async fn job_state(
         let text = last_message(&pods, false).or(cause);
         return Ok(JobState::Failed(text.unwrap_or_else(lost)));
     }
-    let newest = pods
-        .iter()
-        .max_by_key(|pod| pod.creation_timestamp().map(|time| time.0));
+    let newest = pods.iter().max_by_key(|pod| pod.creation_timestamp().map(|time| time.0));
     let cause = match newest {
         Some(pod) => whole_waiting_reason(client, pod).await,
         None => last_warning(client, &job).await,
@@ -84,10 +78,7 @@ fn end_of_agent(pod: &Pod) -> Option<&ContainerStateTerminated> {
 /// Whether the agent has ended so, while another container keeps its Pod running. The sidecars of older service meshes never
 /// end, and the Job would not, either.
 fn is_held_open(pod: &Pod, has_succeeded: bool) -> bool {
-    let phase = pod
-        .status
-        .as_ref()
-        .and_then(|status| status.phase.as_deref());
+    let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
     let end = end_of_agent(pod).filter(|_| phase == Some("Running"));
     end.is_some_and(|end| (end.exit_code == 0) == has_succeeded)
 }

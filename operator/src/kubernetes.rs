@@ -34,52 +34,31 @@ const PLURALS: &[(&str, &str)] = &[
 
 /// The API for an object.
 fn api_of(client: &Client, object: &Value) -> Api<DynamicObject> {
-    let text = |path: &str| {
-        object
-            .pointer(path)
-            .and_then(Value::as_str)
-            .unwrap_or_default()
-    };
-    let (group, version) = text("/apiVersion")
-        .split_once('/')
-        .unwrap_or(("", text("/apiVersion")));
+    let text = |path: &str| object.pointer(path).and_then(Value::as_str).unwrap_or_default();
+    let (group, version) = text("/apiVersion").split_once('/').unwrap_or(("", text("/apiVersion")));
     let kind = text("/kind");
     let plural = PLURALS
         .iter()
         .find(|(known, _)| *known == kind)
-        .map_or_else(
-            || format!("{}s", kind.to_lowercase()),
-            |(_, plural)| (*plural).to_owned(),
-        );
+        .map_or_else(|| format!("{}s", kind.to_lowercase()), |(_, plural)| (*plural).to_owned());
     let resource =
         ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk(group, version, kind), &plural);
     Api::namespaced_with(client.clone(), text("/metadata/namespace"), &resource)
 }
 
 fn name_of(object: &Value) -> &str {
-    object
-        .pointer("/metadata/name")
-        .and_then(Value::as_str)
-        .unwrap_or_default()
+    object.pointer("/metadata/name").and_then(Value::as_str).unwrap_or_default()
 }
 
 /// `Kind/name`, for people.
 pub(crate) fn title(object: &Value) -> String {
-    format!(
-        "{}/{}",
-        object["kind"].as_str().unwrap_or_default(),
-        name_of(object)
-    )
+    format!("{}/{}", object["kind"].as_str().unwrap_or_default(), name_of(object))
 }
 
 /// Makes the object as given: fields that others set and we do not name stay.
 pub(crate) async fn apply(client: &Client, object: &Value) -> kube::Result<DynamicObject> {
     api_of(client, object)
-        .patch(
-            name_of(object),
-            &PatchParams::apply(FIELD_MANAGER).force(),
-            &Patch::Apply(object),
-        )
+        .patch(name_of(object), &PatchParams::apply(FIELD_MANAGER).force(), &Patch::Apply(object))
         .await
 }
 
@@ -87,9 +66,7 @@ pub(crate) async fn apply(client: &Client, object: &Value) -> kube::Result<Dynam
 pub(crate) async fn refusal(client: &Client, object: &Value) -> Option<String> {
     let parameters = PatchParams::apply(FIELD_MANAGER).dry_run();
     let api = api_of(client, object);
-    let tried = api
-        .patch(name_of(object), &parameters, &Patch::Apply(object))
-        .await;
+    let tried = api.patch(name_of(object), &parameters, &Patch::Apply(object)).await;
     tried.err().map(|error| error_text(&error))
 }
 
@@ -104,11 +81,7 @@ pub(crate) fn error_text(error: &kube::Error) -> String {
 /// Deletes the object with this kind and name.
 pub(crate) async fn delete(client: &Client, object: &Value) -> kube::Result<()> {
     let parameters = DeleteParams::default();
-    ignore_missing(
-        api_of(client, object)
-            .delete(name_of(object), &parameters)
-            .await,
-    )
+    ignore_missing(api_of(client, object).delete(name_of(object), &parameters).await)
 }
 
 /// How an object stands to the one that is wanted.
@@ -159,11 +132,7 @@ pub(crate) async fn find(client: &Client, wanted: &Value) -> kube::Result<Found>
 /// object then removes it.
 pub(crate) fn with_hash(mut object: Value) -> Value {
     let digest = Sha256::digest(object.to_string().as_bytes());
-    let hash: String = digest
-        .iter()
-        .take(8)
-        .map(|byte| format!("{byte:02x}"))
-        .collect();
+    let hash: String = digest.iter().take(8).map(|byte| format!("{byte:02x}")).collect();
     object["metadata"]["annotations"][APPLIED_ANNOTATION] = json!(hash);
     object
 }
@@ -176,10 +145,7 @@ pub fn contains(found: &Value, wanted: &Value) -> bool {
             .all(|(key, wanted)| found.get(key).is_some_and(|found| contains(found, wanted))),
         (Value::Array(found), Value::Array(wanted)) => {
             found.len() == wanted.len()
-                && found
-                    .iter()
-                    .zip(wanted)
-                    .all(|(found, wanted)| contains(found, wanted))
+                && found.iter().zip(wanted).all(|(found, wanted)| contains(found, wanted))
         }
         _ => found == wanted,
     }
@@ -190,10 +156,8 @@ pub(crate) async fn merge<K>(api: &Api<K>, name: &str, change: &Value) -> kube::
 where
     K: Clone + DeserializeOwned + Debug,
 {
-    let parameters = PatchParams {
-        field_manager: Some(FIELD_MANAGER.to_owned()),
-        ..PatchParams::default()
-    };
+    let parameters =
+        PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
     api.patch(name, &parameters, &Patch::Merge(change)).await
 }
 
@@ -215,10 +179,7 @@ where
         "status": status,
     });
     let parameters = PatchParams::apply(FIELD_MANAGER).force();
-    match api
-        .patch_status(name, &parameters, &Patch::Apply(&body))
-        .await
-    {
+    match api.patch_status(name, &parameters, &Patch::Apply(&body)).await {
         Ok(_) => Ok(()),
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
         Err(error) => Err(error),
@@ -282,9 +243,5 @@ pub(crate) fn children_of(cluster: &str) -> String {
 
 /// For watches of objects that the operator made, and no others.
 pub(crate) fn children() -> watcher::Config {
-    watcher::Config::default().labels(&format!(
-        "{}={}",
-        names::MANAGED_BY_LABEL,
-        names::MANAGED_BY
-    ))
+    watcher::Config::default().labels(&format!("{}={}", names::MANAGED_BY_LABEL, names::MANAGED_BY))
 }

@@ -31,27 +31,18 @@ pub(crate) struct Leadership {
 impl Leadership {
     /// Without other operators.
     pub(crate) fn alone() -> Self {
-        Self {
-            renewed: Arc::default(),
-            is_needed: false,
-        }
+        Self { renewed: Arc::default(), is_needed: false }
     }
 
     /// Among others.
     pub(crate) fn contested() -> Self {
-        Self {
-            renewed: Arc::default(),
-            is_needed: true,
-        }
+        Self { renewed: Arc::default(), is_needed: true }
     }
 
     /// Whether this operator may act now.
     pub(crate) fn is_held(&self) -> bool {
         !self.is_needed
-            || self
-                .renewed
-                .lock()
-                .is_some_and(|renewed| renewed.elapsed() < TRUST_DURATION)
+            || self.renewed.lock().is_some_and(|renewed| renewed.elapsed() < TRUST_DURATION)
     }
 }
 
@@ -88,10 +79,7 @@ pub(crate) async fn release(api: &Api<Lease>, identity: &str) -> kube::Result<()
         Some(holder) if holder.as_deref() == Some(identity) => *holder = None,
         _ => return Ok(()),
     }
-    won(api
-        .replace(LEASE_NAME, &PostParams::default(), &lease)
-        .await)
-    .map(|_| ())
+    won(api.replace(LEASE_NAME, &PostParams::default(), &lease).await).map(|_| ())
 }
 
 /// One attempt. `Ok(false)`: another holds it.
@@ -111,10 +99,7 @@ async fn try_hold(
     };
     let Some(mut lease) = api.get_opt(LEASE_NAME).await? else {
         let lease = Lease {
-            metadata: ObjectMeta {
-                name: Some(LEASE_NAME.to_owned()),
-                ..ObjectMeta::default()
-            },
+            metadata: ObjectMeta { name: Some(LEASE_NAME.to_owned()), ..ObjectMeta::default() },
             spec: Some(spec(0)),
         };
         return won(api.create(&PostParams::default(), &lease).await);
@@ -141,9 +126,7 @@ async fn try_hold(
         lease.spec = Some(spec(transitions + 1));
     }
     // The object carries the version that was read: a change in between makes this fail.
-    won(api
-        .replace(LEASE_NAME, &PostParams::default(), &lease)
-        .await)
+    won(api.replace(LEASE_NAME, &PostParams::default(), &lease).await)
 }
 
 fn won(result: kube::Result<Lease>) -> kube::Result<bool> {

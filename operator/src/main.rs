@@ -15,10 +15,7 @@ fn main() -> ExitCode {
     // One library for cryptography in the whole program. It fails only if one is installed already.
     let _ = rustls::crypto::ring::default_provider().install_default();
     program::init_log(settings.log_format);
-    let runtime = match tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()
-    {
+    let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
             tracing::error!(%error, "no runtime");
@@ -28,11 +25,9 @@ fn main() -> ExitCode {
     let outcome = runtime.block_on(async {
         match &settings.command {
             Some(Command::Agent { work }) => agent::run(*work).await,
-            Some(Command::Plan {
-                namespace,
-                name,
-                spec,
-            }) => program::plan(&settings, namespace, name, spec.as_deref()).await,
+            Some(Command::Plan { namespace, name, spec }) => {
+                program::plan(&settings, namespace, name, spec.as_deref()).await
+            }
             Some(Command::Run) | None => program::run(&settings).await,
         }
     });

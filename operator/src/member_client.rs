@@ -134,28 +134,20 @@ impl MemberClient {
                 }))
             }
         };
-        Ok(Self {
-            channel,
-            token: None,
-        })
+        Ok(Self { channel, token: None })
     }
 
     /// The same client, logged in.
     #[must_use]
     pub fn with_token(&self, token: Option<String>) -> Self {
-        Self {
-            channel: self.channel.clone(),
-            token,
-        }
+        Self { channel: self.channel.clone(), token }
     }
 
     fn request<T>(&self, message: T, timeout: Duration) -> Request<T> {
         let mut request = Request::new(message);
         request.set_timeout(timeout);
-        if let Some(token) = self
-            .token
-            .as_deref()
-            .and_then(|token| MetadataValue::try_from(token).ok())
+        if let Some(token) =
+            self.token.as_deref().and_then(|token| MetadataValue::try_from(token).ok())
         {
             request.metadata_mut().insert("token", token);
         }
@@ -220,9 +212,7 @@ impl MemberClient {
     pub(crate) async fn take_over(&self, task: &TakeoverTask) -> Result<Duration, CallError> {
         let pause_max = task.pause_max.or(Duration::from_secs(2));
         let message = TakeOverRequest {
-            pause_max_milliseconds: u64::try_from(pause_max.as_millis())
-                .unwrap_or(u64::MAX)
-                .max(1),
+            pause_max_milliseconds: u64::try_from(pause_max.as_millis()).unwrap_or(u64::MAX).max(1),
             accept_data_loss: task.accept_data_loss,
             accept_direct_writers: task.accept_direct_writers,
         };
@@ -251,10 +241,8 @@ impl MemberClient {
 
     /// Adds a member that does not vote yet. One that is there already is fine.
     pub(crate) async fn add_learner(&self, peer_url: &str) -> Result<(), CallError> {
-        let message = pb::MemberAddRequest {
-            peer_ur_ls: vec![peer_url.to_owned()],
-            is_learner: true,
-        };
+        let message =
+            pb::MemberAddRequest { peer_ur_ls: vec![peer_url.to_owned()], is_learner: true };
         let request = self.request(message, CHANGE_TIMEOUT);
         limited(CHANGE_TIMEOUT, self.cluster().member_add(request)).await?;
         Ok(())
@@ -276,10 +264,7 @@ impl MemberClient {
 
     /// Tells the cluster where a member is reached.
     pub(crate) async fn update_peer_url(&self, id: u64, peer_url: &str) -> Result<(), CallError> {
-        let message = pb::MemberUpdateRequest {
-            id,
-            peer_ur_ls: vec![peer_url.to_owned()],
-        };
+        let message = pb::MemberUpdateRequest { id, peer_ur_ls: vec![peer_url.to_owned()] };
         let request = self.request(message, CHANGE_TIMEOUT);
         limited(CHANGE_TIMEOUT, self.cluster().member_update(request)).await?;
         Ok(())
@@ -287,13 +272,8 @@ impl MemberClient {
 
     /// Hands over; this member must be the leader.
     pub(crate) async fn move_leader(&self, to: u64) -> Result<(), CallError> {
-        let request = self.request(
-            pb::MoveLeaderRequest {
-                target_id: to,
-                ..Default::default()
-            },
-            CHANGE_TIMEOUT,
-        );
+        let request = self
+            .request(pb::MoveLeaderRequest { target_id: to, ..Default::default() }, CHANGE_TIMEOUT);
         limited(CHANGE_TIMEOUT, self.maintenance().move_leader(request)).await?;
         Ok(())
     }
@@ -307,17 +287,9 @@ impl MemberClient {
 
     /// Drops history. That it is dropped already is fine.
     pub(crate) async fn compact(&self, revision: i64) -> Result<(), CallError> {
-        let message = pb::CompactionRequest {
-            revision,
-            physical: true,
-        };
+        let message = pb::CompactionRequest { revision, physical: true };
         let request = self.request(message, WORK_TIMEOUT);
-        match limited(
-            WORK_TIMEOUT,
-            KvClient::new(self.channel.clone()).compact(request),
-        )
-        .await
-        {
+        match limited(WORK_TIMEOUT, KvClient::new(self.channel.clone()).compact(request)).await {
             Err(CallError::Refused(text)) if text.contains("has been compacted") => Ok(()),
             Err(error) => Err(error),
             Ok(_) => Ok(()),
@@ -342,10 +314,7 @@ impl MemberClient {
                     Ok(pb::AlarmType::Corrupt) => AlarmKind::Corrupt,
                     _ => return None,
                 };
-                Some(Alarm {
-                    member_id: alarm.member_id,
-                    kind,
-                })
+                Some(Alarm { member_id: alarm.member_id, kind })
             })
             .collect())
     }
@@ -374,11 +343,7 @@ impl MemberClient {
             0 => answer.header.unwrap_or_default().revision,
             revision => revision,
         };
-        Ok(KeysHash {
-            hash: answer.hash,
-            revision,
-            compact_revision: answer.compact_revision,
-        })
+        Ok(KeysHash { hash: answer.hash, revision, compact_revision: answer.compact_revision })
     }
 
     /// A snapshot, as a stream.
@@ -386,10 +351,8 @@ impl MemberClient {
         &self,
     ) -> Result<tonic::Streaming<pb::SnapshotResponse>, CallError> {
         let mut request = Request::new(pb::SnapshotRequest {});
-        if let Some(token) = self
-            .token
-            .as_deref()
-            .and_then(|token| MetadataValue::try_from(token).ok())
+        if let Some(token) =
+            self.token.as_deref().and_then(|token| MetadataValue::try_from(token).ok())
         {
             request.metadata_mut().insert("token", token);
         }
@@ -406,10 +369,8 @@ impl MemberClient {
     /// # Errors
     /// When the member refuses the password, or does not answer.
     pub async fn log_in(&self, name: &str, password: &str) -> Result<Option<String>, CallError> {
-        let message = pb::AuthenticateRequest {
-            name: name.to_owned(),
-            password: password.to_owned(),
-        };
+        let message =
+            pb::AuthenticateRequest { name: name.to_owned(), password: password.to_owned() };
         let request = self.request(message, CHANGE_TIMEOUT);
         match limited(CHANGE_TIMEOUT, self.auth().authenticate(request)).await {
             Ok(answer) => Ok(Some(answer.token)),
@@ -441,9 +402,7 @@ impl MemberClient {
         root_password: &str,
         operator_password: &str,
     ) -> Result<(), CallError> {
-        let role = pb::AuthRoleAddRequest {
-            name: "root".into(),
-        };
+        let role = pb::AuthRoleAddRequest { name: "root".into() };
         let request = self.request(role, CHANGE_TIMEOUT);
         is_there_already(limited(CHANGE_TIMEOUT, self.auth().role_add(request)).await)?;
         let user = names::OPERATOR_USER;
@@ -471,10 +430,7 @@ impl MemberClient {
     }
 
     async fn grant_role(&self, user: &str, role: &str) -> Result<(), CallError> {
-        let grant = pb::AuthUserGrantRoleRequest {
-            user: user.to_owned(),
-            role: role.to_owned(),
-        };
+        let grant = pb::AuthUserGrantRoleRequest { user: user.to_owned(), role: role.to_owned() };
         let request = self.request(grant, CHANGE_TIMEOUT);
         limited(CHANGE_TIMEOUT, self.auth().user_grant_role(request)).await?;
         Ok(())

@@ -100,18 +100,10 @@ impl Children {
             let has_set = self.sets.iter().any(|set| Some(&set.name_any()) == member);
             !volumes::is_retired(found) && (has_set || found.metadata.deletion_timestamp.is_none())
         };
-        let tags = self
-            .pods
-            .values()
-            .filter_map(|found| members::pod(found).image_tag);
+        let tags = self.pods.values().filter_map(|found| members::pod(found).image_tag);
         Surroundings {
             identity: self.identity.clone(),
-            claims: self
-                .claims
-                .values()
-                .filter(is_used)
-                .map(volumes::claim)
-                .collect(),
+            claims: self.claims.values().filter(is_used).map(volumes::claim).collect(),
             image_tags: tags.collect(),
         }
     }
@@ -131,18 +123,9 @@ pub(crate) async fn observe(
     now: Timestamp,
 ) -> kube::Result<Seen> {
     let client = &context.client;
-    let Children {
-        sets,
-        pods,
-        claims,
-        maps: all_maps,
-        identity,
-        unlabelled_members,
-    } = children;
-    let mut members: Vec<_> = sets
-        .iter()
-        .map(|set| members::member(cluster, set, pods, claims, all_maps))
-        .collect();
+    let Children { sets, pods, claims, maps: all_maps, identity, unlabelled_members } = children;
+    let mut members: Vec<_> =
+        sets.iter().map(|set| members::member(cluster, set, pods, claims, all_maps)).collect();
     members.sort_by(|a, b| a.name.cmp(&b.name));
     members::ask_for_causes(client, children, &mut members).await;
     let orphan_claims = claims
@@ -195,9 +178,7 @@ pub(crate) async fn observe(
         has_root_password: passwords.wanted.is_some(),
         has_cert_manager: context.capabilities().cert_manager,
         bootstrap_artifact: of_spec.as_ref().map(|restore| {
-            let artifact = restore
-                .as_ref()
-                .map(|restore| restore.source.artifact.clone());
+            let artifact = restore.as_ref().map(|restore| restore.source.artifact.clone());
             artifact.map_err(Clone::clone)
         }),
         template_error: template.err(),
@@ -213,9 +194,7 @@ pub(crate) async fn observe(
         members,
         ..Observation::default()
     };
-    let record = identity
-        .as_ref()
-        .and_then(|identity| identity.restore.as_ref());
+    let record = identity.as_ref().and_then(|identity| identity.restore.as_ref());
     let in_place = record.map(|record| SeedRestore {
         source: record.source.clone(),
         bump_revision: DEFAULT_BUMP_REVISION,
@@ -242,10 +221,7 @@ pub(crate) async fn observe(
 /// The spec with the version that it leads to, so that a newer operator finds which one members had.
 fn spec_text(cluster: &Cluster<'_>) -> kube::Result<String> {
     let version = Some(cluster.server_version().to_owned());
-    let spec = ClusterSpec {
-        version,
-        ..cluster.spec.clone()
-    };
+    let spec = ClusterSpec { version, ..cluster.spec.clone() };
     serde_json::to_string(&spec).map_err(kube::Error::SerdeError)
 }
 

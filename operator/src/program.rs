@@ -47,9 +47,7 @@ pub fn init_log(format: LogFormat) {
     let filter = tracing_subscriber::EnvFilter::try_from_default_env().unwrap_or_else(|_| {
         tracing_subscriber::EnvFilter::new("info,kube_runtime=warn,tower=warn")
     });
-    let builder = tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_writer(std::io::stderr);
+    let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
     match format {
         LogFormat::Json => builder.json().flatten_event(true).init(),
         LogFormat::Text => builder.init(),
@@ -252,10 +250,7 @@ pub fn missing_field(wanted: &serde_json::Value, found: &serde_json::Value) -> O
 async fn capabilities(client: &Client) -> Capabilities {
     let has = async |group: &str, version: &str| {
         let group = format!("{group}/{version}");
-        client
-            .list_api_group_resources(&group)
-            .await
-            .is_ok_and(|list| !list.resources.is_empty())
+        client.list_api_group_resources(&group).await.is_ok_and(|list| !list.resources.is_empty())
     };
     Capabilities {
         cert_manager: has("cert-manager.io", "v1").await,
@@ -266,9 +261,7 @@ async fn capabilities(client: &Client) -> Capabilities {
 async fn discover(context: Arc<Context>) {
     loop {
         tokio::time::sleep(DISCOVERY_INTERVAL).await;
-        context
-            .capabilities
-            .store(Arc::new(capabilities(&context.client).await));
+        context.capabilities.store(Arc::new(capabilities(&context.client).await));
     }
 }
 
@@ -299,10 +292,7 @@ async fn serve_health(listener: tokio::net::TcpListener, telemetry: Arc<Telemetr
         if alive.is_alive() {
             (StatusCode::OK, "ok\n")
         } else {
-            (
-                StatusCode::SERVICE_UNAVAILABLE,
-                "no pass has succeeded for ten minutes\n",
-            )
+            (StatusCode::SERVICE_UNAVAILABLE, "no pass has succeeded for ten minutes\n")
         }
     };
     let router = Router::new()
@@ -340,44 +330,35 @@ fn clusters_controller(
     client: &Client,
     namespace: Option<&str>,
 ) -> BoxFuture<'static, ()> {
-    let controller = Controller::new(
-        scoped::<MetaStoreCluster>(client, namespace),
-        watcher::Config::default(),
-    )
-    .watches(
-        scoped::<StatefulSet>(client, namespace),
-        children(),
-        |set| cluster_of_label(&set),
-    )
-    .watches(scoped::<Pod>(client, namespace), children(), |pod| {
-        cluster_of_label(&pod)
-    })
-    .watches(
-        scoped::<MetaStoreTask>(client, namespace),
-        watcher::Config::default(),
-        |task| {
-            let namespace = task.namespace()?;
-            Some(ObjectRef::new(&task.spec.cluster_ref.name).within(&namespace))
-        },
-    )
-    .watches(
-        scoped::<MetaStoreUser>(client, namespace),
-        watcher::Config::default(),
-        |user| {
-            let namespace = user.namespace()?;
-            Some(ObjectRef::new(&user.spec.cluster_ref.name).within(&namespace))
-        },
-    )
-    .with_config(
-        kube::runtime::controller::Config::default()
-            .debounce(Duration::from_millis(200))
-            .concurrency(8),
-    )
-    .shutdown_on_signal();
-    controller
-        .run(reconcile, after_error, context.clone())
-        .for_each(|_| async {})
-        .boxed()
+    let controller =
+        Controller::new(scoped::<MetaStoreCluster>(client, namespace), watcher::Config::default())
+            .watches(scoped::<StatefulSet>(client, namespace), children(), |set| {
+                cluster_of_label(&set)
+            })
+            .watches(scoped::<Pod>(client, namespace), children(), |pod| cluster_of_label(&pod))
+            .watches(
+                scoped::<MetaStoreTask>(client, namespace),
+                watcher::Config::default(),
+                |task| {
+                    let namespace = task.namespace()?;
+                    Some(ObjectRef::new(&task.spec.cluster_ref.name).within(&namespace))
+                },
+            )
+            .watches(
+                scoped::<MetaStoreUser>(client, namespace),
+                watcher::Config::default(),
+                |user| {
+                    let namespace = user.namespace()?;
+                    Some(ObjectRef::new(&user.spec.cluster_ref.name).within(&namespace))
+                },
+            )
+            .with_config(
+                kube::runtime::controller::Config::default()
+                    .debounce(Duration::from_millis(200))
+                    .concurrency(8),
+            )
+            .shutdown_on_signal();
+    controller.run(reconcile, after_error, context.clone()).for_each(|_| async {}).boxed()
 }
 
 /// Prints what the operator would do next for a cluster, and why. `change` is a merge patch of its spec, to try out.
@@ -410,10 +391,7 @@ pub async fn plan(
     let decision = decide(&followed.spec, &seen.observation, now);
     println!("next:  {:?}", decision.action);
     println!("why:   {}", decision.why);
-    println!(
-        "phase: {:?}, ready {}",
-        decision.status.phase, decision.status.ready
-    );
+    println!("phase: {:?}, ready {}", decision.status.phase, decision.status.ready);
     for condition in &decision.status.conditions {
         println!(
             "  {:<20} {:<8} {:<24} {}",

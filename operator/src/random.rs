@@ -7,7 +7,5 @@ pub(crate) const NAME_LETTERS: usize = 5;
 
 /// Returns random lowercase letters and digits.
 pub(crate) fn random_text(length: usize) -> String {
-    (0..length)
-        .map(|_| LETTERS[rand::random_range(0..LETTERS.len())] as char)
-        .collect()
+    (0..length).map(|_| LETTERS[rand::random_range(0..LETTERS.len())] as char).collect()
 }

@@ -41,16 +41,12 @@ pub(crate) async fn reconcile(
 ) -> Result<Requeue, PassError> {
     if !context.leadership.is_held() {
         let namespace = object.namespace().unwrap_or_default();
-        context
-            .telemetry
-            .cluster_forgotten(&namespace, &object.name_any());
+        context.telemetry.cluster_forgotten(&namespace, &object.name_any());
         return Ok(Requeue::requeue(STANDBY_INTERVAL));
     }
     let started = std::time::Instant::now();
     let outcome = pass(&object, &context).await;
-    context
-        .telemetry
-        .pass_ended(started.elapsed(), outcome.is_ok());
+    context.telemetry.pass_ended(started.elapsed(), outcome.is_ok());
     Ok(outcome?)
 }
 
@@ -76,10 +72,7 @@ pub async fn pass(object: &MetaStoreCluster, context: &Context) -> anyhow::Resul
         Ok(assignment) => assignment,
         Err(error) => return Err(look_failed(&api, &name, &status_before, error, now).await),
     };
-    if let Some(other) = assignment
-        .as_ref()
-        .filter(|it| it.holder != context.installation)
-    {
+    if let Some(other) = assignment.as_ref().filter(|it| it.holder != context.installation) {
         tracing::warn!(
             namespace,
             cluster = name,
@@ -93,9 +86,7 @@ pub async fn pass(object: &MetaStoreCluster, context: &Context) -> anyhow::Resul
         Ok(looked) => looked,
         Err(error) => return Err(look_failed(&api, &name, &status_before, error, now).await),
     };
-    let rival = assignment
-        .as_ref()
-        .and_then(|assignment| assignment.rival(now));
+    let rival = assignment.as_ref().and_then(|assignment| assignment.rival(now));
     seen.observation.rival = rival.map(ToOwned::to_owned);
     let full_name = (namespace.clone(), name.clone());
     seen.observation.refused = context.refusals.lock().of(&full_name);
@@ -113,11 +104,7 @@ pub async fn pass(object: &MetaStoreCluster, context: &Context) -> anyhow::Resul
     let previous = object.status.clone().unwrap_or_default();
     let is_gone = object.metadata.deletion_timestamp.is_some();
     if decision.action.is_destructive() && !context.leadership.is_held() {
-        tracing::warn!(
-            namespace,
-            cluster = name,
-            "the Lease may be another's by now: not acting"
-        );
+        tracing::warn!(namespace, cluster = name, "the Lease may be another's by now: not acting");
         return Ok(Requeue::requeue(STANDBY_INTERVAL));
     }
     let is_admitted = {
@@ -128,13 +115,7 @@ pub async fn pass(object: &MetaStoreCluster, context: &Context) -> anyhow::Resul
         // Another cluster was faster by a moment. The next look says so.
         return Ok(Requeue::requeue(STANDBY_INTERVAL));
     }
-    let applier = Applier {
-        context,
-        object: &object,
-        cluster: &cluster,
-        seen: &seen,
-        now,
-    };
+    let applier = Applier { context, object: &object, cluster: &cluster, seen: &seen, now };
     let outcome = applier.apply(&decision.action).await;
     let action = &decision.action;
     match &outcome {
@@ -143,12 +124,7 @@ pub async fn pass(object: &MetaStoreCluster, context: &Context) -> anyhow::Resul
             context.refusals.lock().note(&full_name, action, true);
         }
         // A webhook may be down. Members need neither of these actions.
-        Err(_)
-            if matches!(
-                action,
-                Action::ApplyStaticObjects | Action::GrowClaim { .. }
-            ) =>
-        {
+        Err(_) if matches!(action, Action::ApplyStaticObjects | Action::GrowClaim { .. }) => {
             context.refusals.lock().note(&full_name, action, false);
         }
         Err(_) => {}
@@ -158,9 +134,7 @@ pub async fn pass(object: &MetaStoreCluster, context: &Context) -> anyhow::Resul
         report(context, &object, &decision, outcome.as_ref().err()).await;
     }
     let status = status_after(&decision, &previous, outcome.as_ref().err(), now);
-    context
-        .telemetry
-        .cluster_seen(&namespace, &name, &status.conditions);
+    context.telemetry.cluster_seen(&namespace, &name, &status.conditions);
     // After the action: its words and times may be others in each pass, and an operator that is killed by each of
     // its writes must not end here before it has acted.
     let is_due = match News::between(&previous, &status) {
@@ -328,9 +302,7 @@ async fn report(
     error: Option<&anyhow::Error>,
 ) {
     let action = &decision.action;
-    context
-        .telemetry
-        .action_taken(action_name(action), error.is_none());
+    context.telemetry.action_taken(action_name(action), error.is_none());
     let is_quiet = matches!(
         action,
         Action::Wait(_)
@@ -355,11 +327,7 @@ async fn report(
         action: action_name(action).to_owned(),
         secondary: None,
     };
-    if let Err(error) = context
-        .recorder
-        .publish(&event, &object.object_ref(&()))
-        .await
-    {
+    if let Err(error) = context.recorder.publish(&event, &object.object_ref(&())).await {
         tracing::warn!(%error, "an Event was not written");
     }
 }
@@ -484,11 +452,7 @@ fn is_refusal(condition: &Condition) -> bool {
 /// as about a volume whose storage class does not let it grow.
 fn refused(message: String, generation: i64, previous: &[Condition], now: Timestamp) -> Condition {
     let is_about_roles = message.contains("User ") && message.contains(" cannot ");
-    let reason = if is_about_roles {
-        reasons::FORBIDDEN_BY_RBAC
-    } else {
-        reasons::INVALID_SPEC
-    };
+    let reason = if is_about_roles { reasons::FORBIDDEN_BY_RBAC } else { reasons::INVALID_SPEC };
     metastore_operator_core::condition(
         conditions::ACCEPTED,
         Some(false),

@@ -12,11 +12,7 @@ pub struct Settings {
     #[arg(long, env = "METASTORE_OPERATOR_NAMESPACES", value_delimiter = ',')]
     pub namespaces: Vec<String>,
     /// Image repository of the server, for clusters without `image.repository`.
-    #[arg(
-        long,
-        env = "METASTORE_OPERATOR_SERVER_REPOSITORY",
-        default_value = "metastore"
-    )]
+    #[arg(long, env = "METASTORE_OPERATOR_SERVER_REPOSITORY", default_value = "metastore")]
     pub server_repository: String,
     /// Version of the server, for new clusters without `version`.
     #[arg(long, env = "METASTORE_OPERATOR_SERVER_VERSION", default_value = env!("CARGO_PKG_VERSION"))]
@@ -26,21 +22,13 @@ pub struct Settings {
     pub operator_image: String,
     /// How many clusters may restart their members at the same time after an upgrade of the operator. 0: all of them. Restarts
     /// for a changed spec do not count.
-    #[arg(
-        long,
-        env = "METASTORE_OPERATOR_ROLLOUT_CLUSTERS_MAX",
-        default_value_t = 1
-    )]
+    #[arg(long, env = "METASTORE_OPERATOR_ROLLOUT_CLUSTERS_MAX", default_value_t = 1)]
     pub rollout_clusters_max: usize,
     /// Do not set user and group ids in Pods, because OpenShift gives each namespace its own.
     #[arg(long, env = "METASTORE_OPERATOR_OPENSHIFT")]
     pub openshift: bool,
     /// Address for health checks and metrics.
-    #[arg(
-        long,
-        env = "METASTORE_OPERATOR_LISTEN",
-        default_value = "0.0.0.0:8080"
-    )]
+    #[arg(long, env = "METASTORE_OPERATOR_LISTEN", default_value = "0.0.0.0:8080")]
     pub listen: SocketAddr,
     /// Namespace of this operator's Lease. Empty: it is the only replica, and takes no Lease.
     #[arg(long, env = "METASTORE_OPERATOR_LEASE_NAMESPACE", default_value = "")]

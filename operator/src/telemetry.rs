@@ -41,10 +41,7 @@ impl Telemetry {
             &["outcome"],
         )?;
         let actions = IntCounterVec::new(
-            Opts::new(
-                "metastore_operator_actions_total",
-                "Actions by kind and outcome.",
-            ),
+            Opts::new("metastore_operator_actions_total", "Actions by kind and outcome."),
             &["action", "outcome"],
         )?;
         let leads = IntGauge::new("metastore_operator_leader", "1 while this operator leads.")?;
@@ -76,9 +73,7 @@ impl Telemetry {
     }
 
     pub(crate) fn pass_ended(&self, duration: Duration, succeeded: bool) {
-        self.passes
-            .with_label_values(&[outcome(succeeded)])
-            .observe(duration.as_secs_f64());
+        self.passes.with_label_values(&[outcome(succeeded)]).observe(duration.as_secs_f64());
         self.last_pass_ms.store(self.now_ms(), Ordering::Relaxed);
         if succeeded {
             self.last_success_ms.store(self.now_ms(), Ordering::Relaxed);
@@ -86,9 +81,7 @@ impl Telemetry {
     }
 
     pub(crate) fn action_taken(&self, action: &str, succeeded: bool) {
-        self.actions
-            .with_label_values(&[action, outcome(succeeded)])
-            .inc();
+        self.actions.with_label_values(&[action, outcome(succeeded)]).inc();
     }
 
     /// Sets the metrics of a cluster's conditions.
@@ -113,9 +106,7 @@ impl Telemetry {
     pub fn cluster_forgotten(&self, namespace: &str, cluster: &str) {
         for condition in CLUSTER_CONDITIONS {
             // An error says that it was not there.
-            let _ = self
-                .conditions
-                .remove_label_values(&[namespace, cluster, condition]);
+            let _ = self.conditions.remove_label_values(&[namespace, cluster, condition]);
         }
     }
 

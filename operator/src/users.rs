@@ -58,9 +58,7 @@ async fn reconcile_user(
     context: Arc<Context>,
 ) -> Result<Requeue, PassError> {
     if context.leadership.is_held() {
-        report_wait(&context, &user)
-            .await
-            .map_err(anyhow::Error::from)?;
+        report_wait(&context, &user).await.map_err(anyhow::Error::from)?;
     }
     Ok(Requeue::requeue(WAIT_INTERVAL))
 }
@@ -144,12 +142,7 @@ pub async fn follow_users(
     for role in client.roles().await? {
         let name = role.strip_prefix(USER_ROLE_PREFIX);
         if let Some(name) = name.filter(|name| !known.contains(*name)) {
-            tracing::info!(
-                namespace,
-                cluster = cluster_name,
-                user = name,
-                "removing a user"
-            );
+            tracing::info!(namespace, cluster = cluster_name, user = name, "removing a user");
             client.remove_user(name).await?;
         }
     }
@@ -209,10 +202,7 @@ async fn secret(context: &Context, user: &MetaStoreUser, name: &str) -> anyhow::
         },
         "ownerReferences": user.owner_ref(&()).as_slice(),
     });
-    let texts = [
-        ("username", name.to_owned()),
-        ("password", random_text(PASSWORD_LENGTH)),
-    ];
+    let texts = [("username", name.to_owned()), ("password", random_text(PASSWORD_LENGTH))];
     let object = serde_json::from_value(secret_object(metadata, &texts))?;
     Ok(api.create(&PostParams::default(), &object).await?)
 }
@@ -249,20 +239,9 @@ async fn report(
     };
     let generation = user.metadata.generation.unwrap_or(0);
     let kind = conditions::READY;
-    let ready = condition(
-        kind,
-        is_so,
-        reason,
-        message,
-        generation,
-        &old.conditions,
-        now,
-    );
-    let status = UserStatus {
-        observed_generation: Some(generation),
-        password,
-        conditions: vec![ready],
-    };
+    let ready = condition(kind, is_so, reason, message, generation, &old.conditions, now);
+    let status =
+        UserStatus { observed_generation: Some(generation), password, conditions: vec![ready] };
     if user.status.as_ref() == Some(&status) {
         return Ok(());
     }

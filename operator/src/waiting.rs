@@ -48,19 +48,14 @@ fn why_waiting(container: &ContainerStatus) -> Option<String> {
     let ended = container.last_state.as_ref();
     let ended = ended.and_then(|state| state.terminated.as_ref());
     // Such as OOMKilled: then its last words are in the middle of something else.
-    let cause = ended
-        .and_then(|end| end.reason.as_deref())
-        .filter(|reason| *reason != "Error");
+    let cause = ended.and_then(|end| end.reason.as_deref()).filter(|reason| *reason != "Error");
     let said = cause.or(ended.and_then(|end| end.message.as_deref()));
     let said = said.filter(|text| !text.is_empty());
     let Some(text) = said.or(waiting.message.as_deref()) else {
         return Some(reason);
     };
     let length = text.chars().count();
-    let end: String = text
-        .chars()
-        .skip(length.saturating_sub(MESSAGE_CHARS_MAX))
-        .collect();
+    let end: String = text.chars().skip(length.saturating_sub(MESSAGE_CHARS_MAX)).collect();
     Some(format!("{reason}: {}", end.trim()))
 }
 
@@ -76,18 +71,14 @@ where
     let found = events.list(&ListParams::default().fields(&about)).await;
     let found = found.inspect_err(|error| tracing::debug!(%error, "Events cannot be read"));
     let time = |event: &Event| {
-        let of_series = event
-            .series
-            .as_ref()
-            .map(|series| series.last_observed_time.0);
+        let of_series = event.series.as_ref().map(|series| series.last_observed_time.0);
         let last = event.deprecated_last_timestamp.as_ref().map(|time| time.0);
         let first = event.event_time.as_ref().map(|time| time.0);
         of_series.max(last).max(first)
     };
     let all = found.ok()?.items.into_iter();
     // A Pod says itself whether it has a node. This is from before it had one.
-    let newest = all
-        .filter(|event| event.reason.as_deref() != Some("FailedScheduling"))
-        .max_by_key(time)?;
+    let newest =
+        all.filter(|event| event.reason.as_deref() != Some("FailedScheduling")).max_by_key(time)?;
     newest.note
 }

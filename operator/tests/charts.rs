@@ -37,16 +37,10 @@ fn charts() -> Vec<(&'static str, Vec<(&'static str, String)>)> {
             ("podSecurityContext.runAsUser", json("1000")),
             ("podSecurityContext.runAsGroup", json("1000")),
             ("podSecurityContext.runAsNonRoot", lie()),
-            (
-                "podSecurityContext.seccompProfile",
-                json(r#"{"type": "Unconfined"}"#),
-            ),
+            ("podSecurityContext.seccompProfile", json(r#"{"type": "Unconfined"}"#)),
             ("containerSecurityContext.allowPrivilegeEscalation", truth()),
             ("containerSecurityContext.readOnlyRootFilesystem", lie()),
-            (
-                "containerSecurityContext.capabilities",
-                json(r#"{"drop": []}"#),
-            ),
+            ("containerSecurityContext.capabilities", json(r#"{"drop": []}"#)),
             (
                 "extraObjects",
                 json(
@@ -93,10 +87,7 @@ fn charts() -> Vec<(&'static str, Vec<(&'static str, String)>)> {
         ("updateStrategy", json(r#"{"type": "Recreate"}"#)),
         ("fullnameOverride", text("other")),
         // Alone they change nothing.
-        (
-            "monitoring",
-            json(r#"{"podMonitor": true, "labels": {"release": "prometheus"}}"#),
-        ),
+        ("monitoring", json(r#"{"podMonitor": true, "labels": {"release": "prometheus"}}"#)),
         (
             "monitoring",
             json(r#"{"prometheusRule": true, "runbookUrl": "https://example.com/metastore"}"#),
@@ -149,10 +140,7 @@ fn charts() -> Vec<(&'static str, Vec<(&'static str, String)>)> {
         ),
     ]);
     vec![
-        (
-            "metastore-operator-crds",
-            vec![("keep", lie()), ("annotations", json(r#"{"a": "b"}"#))],
-        ),
+        ("metastore-operator-crds", vec![("keep", lie()), ("annotations", json(r#"{"a": "b"}"#))]),
         ("metastore-operator", operator),
         (
             "metastore-cluster",
@@ -180,12 +168,7 @@ fn charts() -> Vec<(&'static str, Vec<(&'static str, String)>)> {
 }
 
 /// Values that are handed on to Kubernetes as they are, so that anything may stand in them.
-const FREE: [&str; 4] = [
-    "global",
-    "resources",
-    "podSecurityContext",
-    "containerSecurityContext",
-];
+const FREE: [&str; 4] = ["global", "resources", "podSecurityContext", "containerSecurityContext"];
 
 struct Helm(PathBuf);
 
@@ -231,11 +214,7 @@ impl Helm {
                 .iter()
                 .any(|key| line.trim_start().starts_with(key))
         };
-        Ok(text
-            .lines()
-            .filter(|line| !is_secret(line))
-            .map(|line| format!("{line}\n"))
-            .collect())
+        Ok(text.lines().filter(|line| !is_secret(line)).map(|line| format!("{line}\n")).collect())
     }
 }
 
@@ -311,19 +290,14 @@ fn each_value_of_a_chart_changes_what_it_says() {
             let after =
                 after.unwrap_or_else(|error| panic!("{chart} with {name}={value}: {error}"));
             let difference = difference(&before, &after);
-            assert!(
-                !difference.is_empty(),
-                "{chart}: {name}={value} changes nothing"
-            );
+            assert!(!difference.is_empty(), "{chart}: {name}={value} changes nothing");
             report += &format!("# {name}={value}\n{}\n", beginning(&difference));
         }
         let mut all = Vec::new();
         paths(&values(chart), "", false, &mut all);
         let is_tried = |path: &String| {
             let of = |name: &str| path == name || path.starts_with(&format!("{name}."));
-            changes
-                .iter()
-                .any(|(name, _)| of(name) || name.starts_with(&format!("{path}.")))
+            changes.iter().any(|(name, _)| of(name) || name.starts_with(&format!("{path}.")))
         };
         let missing: Vec<_> = all.iter().filter(|path| !is_tried(path)).collect();
         assert!(missing.is_empty(), "{chart}: no change of {missing:?}");
@@ -367,9 +341,7 @@ fn arguments_of_the_operator_decide_nothing() {
     let change = r#"watch.namespaces=["one"]"#;
     let text = helm.render("metastore-operator", Some(change)).unwrap();
     let (before, _) = text.split_once(" env:").unwrap();
-    let arguments = before
-        .lines()
-        .filter_map(|line| line.trim().strip_prefix("- --"));
+    let arguments = before.lines().filter_map(|line| line.trim().strip_prefix("- --"));
     let names = arguments.filter_map(|argument| argument.split('=').next());
     let names: Vec<_> = names.collect();
     assert_eq!(names, ["listen", "log-format", "namespaces"]);
@@ -381,20 +353,13 @@ fn alerts_name_runbooks_that_exist() {
     let Some(helm) = Helm::find() else {
         return;
     };
-    let rules = helm
-        .render("metastore-operator", Some("monitoring.prometheusRule=true"))
-        .unwrap();
+    let rules = helm.render("metastore-operator", Some("monitoring.prometheusRule=true")).unwrap();
     let page = fs::read_to_string(root().join("docs/runbooks.md")).unwrap();
     let member_rules = fs::read_to_string(root().join("docs/monitoring/rules.yaml")).unwrap();
     let anchors: Vec<_> = page
         .lines()
         .filter_map(|line| line.strip_prefix('#'))
-        .map(|title| {
-            title
-                .trim_start_matches(['#', ' '])
-                .to_lowercase()
-                .replace(' ', "-")
-        })
+        .map(|title| title.trim_start_matches(['#', ' ']).to_lowercase().replace(' ', "-"))
         .collect();
     let runbooks: Vec<_> = rules
         .lines()
@@ -405,9 +370,7 @@ fn alerts_name_runbooks_that_exist() {
     for runbook in runbooks {
         assert!(anchors.contains(&runbook), "no runbook {runbook}");
     }
-    let alerts = rules
-        .lines()
-        .filter_map(|line| line.split_once("- alert: "));
+    let alerts = rules.lines().filter_map(|line| line.split_once("- alert: "));
     for (_, alert) in alerts {
         // Another test looks for the runbooks of alerts about members.
         let is_explained = page.contains(&format!("`{alert}`"))

@@ -76,10 +76,7 @@ fn installed() -> PathBuf {
     let script =
         Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/kubernetes/install-stores.sh");
     let output = Command::new("bash").arg(script).output().unwrap();
-    assert!(
-        output.status.success(),
-        "install-stores.sh failed: run it by hand"
-    );
+    assert!(output.status.success(), "install-stores.sh failed: run it by hand");
     let text = String::from_utf8(output.stdout).unwrap();
     PathBuf::from(text.lines().last().unwrap())
 }
@@ -110,10 +107,7 @@ impl Work<'_> {
             .args(["agent", what])
             .env("METASTORE_AGENT_SETTINGS", settings.to_string())
             .env("METASTORE_TERMINATION_LOG", &message)
-            .env(
-                "METASTORE_UTILITY",
-                subject().path().with_file_name("metastoreutl"),
-            )
+            .env("METASTORE_UTILITY", subject().path().with_file_name("metastoreutl"))
             .envs(self.target.secret.iter().map(|(name, value)| (name, value)))
             .output()
             .unwrap();
@@ -130,18 +124,12 @@ async fn filled() -> (Member, Vec<String>) {
     let member = Member::start(subject()).await;
     let client = member.client();
     for number in 0..20 {
-        client
-            .put(format!("key/{number:02}"), "small")
-            .await
-            .unwrap();
+        client.put(format!("key/{number:02}"), "small").await.unwrap();
     }
     for number in 0..LARGE_KEYS {
         let mut value = vec![0u8; LARGE_BYTES];
         rand::fill(&mut value[..]);
-        client
-            .put(format!("large/{number:02}"), value)
-            .await
-            .unwrap();
+        client.put(format!("large/{number:02}"), value).await.unwrap();
     }
     let digests = digests(&client).await;
     (member, digests)
@@ -176,10 +164,7 @@ async fn back_up_and_restore(target: Target, wrong: Target) {
     };
     let report: Value = serde_json::from_str(&work.run("backup").unwrap()).unwrap();
     let size = report["sizeBytes"].as_u64().unwrap();
-    assert!(
-        size > u64::try_from(LARGE_KEYS * LARGE_BYTES).unwrap(),
-        "{report}"
-    );
+    assert!(size > u64::try_from(LARGE_KEYS * LARGE_BYTES).unwrap(), "{report}");
     assert!(report["hashKv"].is_u64(), "{report}");
     let verified = work.run("verify").unwrap();
     assert!(verified.contains("is that of the live data"), "{verified}");
@@ -195,12 +180,10 @@ async fn back_up_and_restore(target: Target, wrong: Target) {
     let refused = work.run("verify").unwrap_err();
     assert!(!refused.is_empty());
     work.target = &target;
-    work.run("verify")
-        .expect("the right credentials are still good");
+    work.run("verify").expect("the right credentials are still good");
 
     work.run("delete").unwrap();
-    work.run("delete")
-        .expect("it is deleted twice after a crash");
+    work.run("delete").expect("it is deleted twice after a crash");
     let gone = work.run("verify").unwrap_err();
     assert!(gone.contains("has no manifest"), "{gone}");
 }
@@ -264,14 +247,8 @@ async fn backups_in_azure() {
     let folder = tempfile::tempdir().unwrap();
     let port = free_port();
     let port_text = port.to_string();
-    let arguments = [
-        "--silent",
-        "--skipApiVersionCheck",
-        "--blobPort",
-        &port_text,
-        "--location",
-        "data",
-    ];
+    let arguments =
+        ["--silent", "--skipApiVersionCheck", "--blobPort", &port_text, "--location", "data"];
     let _server = Server::start(folder.path(), port, "azurite-blob", &arguments).await;
     make_container(port, "backups").await;
     let target = |key: &str| Target {
@@ -318,17 +295,12 @@ async fn exchange(address: &str, request: &str) -> String {
 }
 
 fn http_date() -> String {
-    jiff::Timestamp::now()
-        .strftime("%a, %d %b %Y %H:%M:%S GMT")
-        .to_string()
+    jiff::Timestamp::now().strftime("%a, %d %b %Y %H:%M:%S GMT").to_string()
 }
 
 fn hmac_sha256(key: &[u8], message: &[u8]) -> Vec<u8> {
     const BLOCK_BYTES: usize = 64;
-    assert!(
-        key.len() <= BLOCK_BYTES,
-        "longer keys would be hashed first"
-    );
+    assert!(key.len() <= BLOCK_BYTES, "longer keys would be hashed first");
     let pad = |byte: u8| -> Vec<u8> {
         let mut block = key.to_vec();
         block.resize(BLOCK_BYTES, 0);
@@ -345,7 +317,5 @@ fn base64(bytes: &[u8]) -> String {
 
 fn unbase64(text: &str) -> Vec<u8> {
     use base64::Engine as _;
-    base64::engine::general_purpose::STANDARD
-        .decode(text)
-        .unwrap()
+    base64::engine::general_purpose::STANDARD.decode(text).unwrap()
 }

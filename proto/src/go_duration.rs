@@ -27,17 +27,13 @@ pub fn parse_duration(text: &str) -> Result<i64, String> {
     }
     let mut total: i128 = 0;
     while !rest.is_empty() {
-        let end = rest
-            .find(|c: char| !c.is_ascii_digit() && c != '.')
-            .unwrap_or(rest.len());
+        let end = rest.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(rest.len());
         let (number, after) = rest.split_at(end);
         let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
         if (whole.is_empty() && fraction.is_empty()) || fraction.contains('.') {
             return Err(error());
         }
-        let end = after
-            .find(|c: char| c.is_ascii_digit() || c == '.')
-            .unwrap_or(after.len());
+        let end = after.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(after.len());
         let (unit, next) = after.split_at(end);
         let unit = match unit {
             "ns" => NANOSECOND,
@@ -52,11 +48,7 @@ pub fn parse_duration(text: &str) -> Result<i64, String> {
         if whole.len() > 18 {
             return Err(error());
         }
-        let whole: i128 = if whole.is_empty() {
-            0
-        } else {
-            whole.parse().map_err(|_| error())?
-        };
+        let whole: i128 = if whole.is_empty() { 0 } else { whole.parse().map_err(|_| error())? };
         total += whole * unit;
         let mut scale = unit;
         for digit in fraction.bytes().take(18) {
@@ -120,16 +112,7 @@ mod tests {
         ] {
             assert_eq!(parse_duration(text), Ok(nanoseconds), "{text}");
         }
-        for text in [
-            "",
-            "5",
-            "s",
-            "1x",
-            "1.2.3s",
-            "--1s",
-            "99999999999999999999h",
-            "1h 2m",
-        ] {
+        for text in ["", "5", "s", "1x", "1.2.3s", "--1s", "99999999999999999999h", "1h 2m"] {
             assert!(parse_duration(text).is_err(), "{text}");
         }
     }

@@ -55,9 +55,7 @@ pub mod etcdserverpb {
         /// Asks for one watch.
         #[must_use]
         pub const fn create(watch: WatchCreateRequest) -> Self {
-            Self {
-                request_union: Some(watch_request::RequestUnion::CreateRequest(watch)),
-            }
+            Self { request_union: Some(watch_request::RequestUnion::CreateRequest(watch)) }
         }
     }
 }

@@ -37,9 +37,7 @@ impl Rpc {
 
     /// Service and method.
     pub fn names(&self) -> (&'static str, &'static str) {
-        self.path[1..]
-            .split_once('/')
-            .expect("the paths of the table have two parts")
+        self.path[1..].split_once('/').expect("the paths of the table have two parts")
     }
 
     /// Sides of the call that stream messages.

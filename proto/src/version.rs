@@ -66,11 +66,7 @@ impl Version {
 
     /// `major.minor.0`.
     pub const fn new(major: i64, minor: i64) -> Self {
-        Self {
-            major,
-            minor,
-            patch: 0,
-        }
+        Self { major, minor, patch: 0 }
     }
 
     /// Without the patch, as versions of clusters are.
@@ -123,10 +119,6 @@ impl FromStr for Version {
         let text = text.split('-').next().unwrap_or_default();
         let mut parts = text.splitn(3, '.').map(str::parse::<i64>);
         let mut next = || parts.next().and_then(Result::ok).ok_or(());
-        Ok(Self {
-            major: next()?,
-            minor: next()?,
-            patch: next()?,
-        })
+        Ok(Self { major: next()?, minor: next()?, patch: next()? })
     }
 }

@@ -47,10 +47,7 @@ pub fn request(common_name: &str) -> Request {
         hosts: vec!["127.0.0.1".into(), "localhost".into()],
         serial: rand::random::<u32>().into(),
         expired: false,
-        usages: vec![
-            ExtendedKeyUsagePurpose::ServerAuth,
-            ExtendedKeyUsagePurpose::ClientAuth,
-        ],
+        usages: vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth],
     }
 }
 
@@ -83,9 +80,7 @@ impl Request {
 fn named(common_name: &str) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
-    params
-        .distinguished_name
-        .push(DnType::CommonName, common_name);
+    params.distinguished_name.push(DnType::CommonName, common_name);
     params
 }
 
@@ -97,10 +92,7 @@ impl Authority {
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let key = KeyPair::generate().expect("a key");
         let pem = params.self_signed(&key).expect("a certificate").pem();
-        Self {
-            issuer: Issuer::new(params, key),
-            pem,
-        }
+        Self { issuer: Issuer::new(params, key), pem }
     }
 
     /// Its certificate.
@@ -130,11 +122,8 @@ impl Authority {
             .collect();
         let now = SystemTime::now();
         params.not_before = (now - 10 * DAY).into();
-        params.not_after = if request.expired {
-            (now - DAY).into()
-        } else {
-            (now + 10 * DAY).into()
-        };
+        params.not_after =
+            if request.expired { (now - DAY).into() } else { (now + 10 * DAY).into() };
         let key = KeyPair::generate().expect("a key");
         let certificate = params.signed_by(&key, &self.issuer).expect("a certificate");
         let pair = Pair {
@@ -165,11 +154,7 @@ impl Authority {
                 .collect(),
             key_identifier_method: KeyIdMethod::Sha256,
         };
-        params
-            .signed_by(&self.issuer)
-            .expect("a list")
-            .der()
-            .to_vec()
+        params.signed_by(&self.issuer).expect("a list").der().to_vec()
     }
 }
 

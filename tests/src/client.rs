@@ -102,22 +102,13 @@ impl Client {
 
     /// Puts a key; returns the revision.
     pub async fn put(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<i64, Status> {
-        let request = pb::PutRequest {
-            key: key.into(),
-            value: value.into(),
-            ..Default::default()
-        };
-        Ok(revision(
-            self.kv.clone().put(request).await?.into_inner().header,
-        ))
+        let request = pb::PutRequest { key: key.into(), value: value.into(), ..Default::default() };
+        Ok(revision(self.kv.clone().put(request).await?.into_inner().header))
     }
 
     /// Reads a key, linearizably; returns the pair and the store's revision.
     pub async fn get(&self, key: impl Into<Bytes>) -> Result<(Option<KeyValue>, i64), Status> {
-        let request = pb::RangeRequest {
-            key: key.into(),
-            ..Default::default()
-        };
+        let request = pb::RangeRequest { key: key.into(), ..Default::default() };
         let answer = self.kv.clone().range(request).await?.into_inner();
         Ok((answer.kvs.first().map(decode), revision(answer.header)))
     }
@@ -127,11 +118,8 @@ impl Client {
         &self,
         key: impl Into<Bytes>,
     ) -> Result<(Option<KeyValue>, i64), Status> {
-        let request = pb::RangeRequest {
-            key: key.into(),
-            serializable: true,
-            ..Default::default()
-        };
+        let request =
+            pb::RangeRequest { key: key.into(), serializable: true, ..Default::default() };
         let answer = self.kv.clone().range(request).await?.into_inner();
         Ok((answer.kvs.first().map(decode), revision(answer.header)))
     }
@@ -143,10 +131,7 @@ impl Client {
     /// When it has not come within `limit`.
     pub async fn until_it_has(&self, key: &'static str, limit: Duration) {
         eventually("the member has the key", limit, || async {
-            let (pair, _) = self
-                .get_serializable(key)
-                .await
-                .map_err(|error| error.to_string())?;
+            let (pair, _) = self.get_serializable(key).await.map_err(|error| error.to_string())?;
             pair.map(drop).ok_or_else(|| "not yet".to_owned())
         })
         .await;
@@ -154,35 +139,19 @@ impl Client {
 
     /// This member's status.
     pub async fn status(&self) -> Result<pb::StatusResponse, Status> {
-        Ok(self
-            .maintenance
-            .clone()
-            .status(pb::StatusRequest::default())
-            .await?
-            .into_inner())
+        Ok(self.maintenance.clone().status(pb::StatusRequest::default()).await?.into_inner())
     }
 
     /// The members, as the leader knows them.
     pub async fn members(&self) -> Result<Vec<pb::Member>, Status> {
         let request = pb::MemberListRequest { linearizable: true };
-        Ok(self
-            .cluster
-            .clone()
-            .member_list(request)
-            .await?
-            .into_inner()
-            .members)
+        Ok(self.cluster.clone().member_list(request).await?.into_inner().members)
     }
 
     /// HashKV at `revision` (0 for the current one).
     pub async fn hash_kv(&self, revision: i64) -> Result<pb::HashKvResponse, Status> {
         let request = pb::HashKvRequest { revision };
-        Ok(self
-            .maintenance
-            .clone()
-            .hash_kv(request)
-            .await?
-            .into_inner())
+        Ok(self.maintenance.clone().hash_kv(request).await?.into_inner())
     }
 }
 

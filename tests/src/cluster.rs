@@ -41,12 +41,7 @@ pub struct ClusterOptions {
 impl ClusterOptions {
     /// Members without further flags, in good weather.
     pub fn new(program: Program) -> Self {
-        Self {
-            program,
-            flags: Vec::new(),
-            link: None,
-            sync_delay: None,
-        }
+        Self { program, flags: Vec::new(), link: None, sync_delay: None }
     }
 
     /// A member with these options, which is not started yet, and its relay.
@@ -58,9 +53,7 @@ impl ClusterOptions {
         if let Some(delay) = self.sync_delay {
             builder = builder.sync_delay(delay);
         }
-        let relay = self
-            .link
-            .map(|link| Relay::start(&builder.peer_address(), link));
+        let relay = self.link.map(|link| Relay::start(&builder.peer_address(), link));
         if let Some(relay) = &relay {
             builder = builder.behind(relay.address());
         }
@@ -77,10 +70,7 @@ impl Cluster {
     /// As [`start`](Self::start), with more flags for each member.
     pub async fn start_with(program: Program, size: usize, flags: &[&str]) -> Self {
         let flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
-        let options = ClusterOptions {
-            flags,
-            ..ClusterOptions::new(program)
-        };
+        let options = ClusterOptions { flags, ..ClusterOptions::new(program) };
         Self::start_as(options, size).await
     }
 
@@ -130,10 +120,7 @@ impl Cluster {
             .filter(|(index, member)| member.process_id().is_some() && Some(*index) != except)
             .map(|(index, member)| (index, Client::with_timeout(&member.endpoint(), CALL_LIMIT)))
             .collect();
-        eventually("the members agree on a leader", CLUSTER_LIMIT, || {
-            leader_of(&clients)
-        })
-        .await
+        eventually("the members agree on a leader", CLUSTER_LIMIT, || leader_of(&clients)).await
     }
 
     /// Waits until all running members agree on a leader; returns its place in `members`.
@@ -166,10 +153,8 @@ impl Cluster {
         let name = builder.member_name().to_owned();
         self.relays.extend(relay);
         let client = self.members[self.leader().await].client();
-        let request = pb::MemberAddRequest {
-            peer_ur_ls: vec![builder.peer_url()],
-            is_learner: learner,
-        };
+        let request =
+            pb::MemberAddRequest { peer_ur_ls: vec![builder.peer_url()], is_learner: learner };
         let answer = eventually("the member is added", CLUSTER_LIMIT, || async {
             client
                 .cluster
@@ -185,15 +170,8 @@ impl Cluster {
             .members
             .iter()
             .flat_map(|member| {
-                let name = if member.id == added.id {
-                    name.clone()
-                } else {
-                    member.name.clone()
-                };
-                member
-                    .peer_ur_ls
-                    .iter()
-                    .map(move |url| (name.clone(), url.clone()))
+                let name = if member.id == added.id { name.clone() } else { member.name.clone() };
+                member.peer_ur_ls.iter().map(move |url| (name.clone(), url.clone()))
             })
             .collect();
         self.members.push(builder.joining(all).spawn());
@@ -208,22 +186,18 @@ impl Cluster {
             .filter(|member| member.process_id().is_some())
             .map(Member::client)
             .collect();
-        eventually(
-            "all members have the same HashKV",
-            CLUSTER_LIMIT,
-            || async {
-                let mut seen = Vec::new();
-                for client in &clients {
-                    let answer = client.hash_kv(0).await.map_err(|error| error.to_string())?;
-                    seen.push((answer.hash_revision, answer.compact_revision, answer.hash));
-                }
-                if seen.windows(2).all(|pair| pair[0] == pair[1]) {
-                    Ok(())
-                } else {
-                    Err(format!("(revision, compact revision, hash) = {seen:?}"))
-                }
-            },
-        )
+        eventually("all members have the same HashKV", CLUSTER_LIMIT, || async {
+            let mut seen = Vec::new();
+            for client in &clients {
+                let answer = client.hash_kv(0).await.map_err(|error| error.to_string())?;
+                seen.push((answer.hash_revision, answer.compact_revision, answer.hash));
+            }
+            if seen.windows(2).all(|pair| pair[0] == pair[1]) {
+                Ok(())
+            } else {
+                Err(format!("(revision, compact revision, hash) = {seen:?}"))
+            }
+        })
         .await;
     }
 }
@@ -232,10 +206,7 @@ async fn leader_of(clients: &[(usize, Client)]) -> Result<(usize, u64), String> 
     let mut leader = None;
     let mut found = None;
     for (index, client) in clients {
-        let status = client
-            .status()
-            .await
-            .map_err(|error| format!("member {index}: {error}"))?;
+        let status = client.status().await.map_err(|error| format!("member {index}: {error}"))?;
         let own_id = status.header.map_or(0, |header| header.member_id);
         if status.leader == 0 {
             return Err(format!("member {index} knows no leader"));

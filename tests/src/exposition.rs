@@ -21,13 +21,7 @@ impl Family {
     pub fn label_names(&self) -> BTreeSet<Vec<String>> {
         self.samples
             .keys()
-            .map(|(_, labels)| {
-                labels
-                    .keys()
-                    .filter(|name| *name != "le")
-                    .cloned()
-                    .collect()
-            })
+            .map(|(_, labels)| labels.keys().filter(|name| *name != "le").cloned().collect())
             .collect()
     }
 
@@ -58,10 +52,7 @@ pub fn parse(text: &str) -> BTreeMap<String, Family> {
     for line in text.lines() {
         if let Some(rest) = line.strip_prefix("# HELP ") {
             let (name, help) = rest.split_once(' ').expect("a help text");
-            assert!(
-                !families.contains_key(name),
-                "the family {name} stands twice"
-            );
+            assert!(!families.contains_key(name), "the family {name} stands twice");
             current = name.to_owned();
             families.entry(current.clone()).or_default().help = help.to_owned();
         } else if let Some(rest) = line.strip_prefix("# TYPE ") {
@@ -70,10 +61,7 @@ pub fn parse(text: &str) -> BTreeMap<String, Family> {
             families.entry(current.clone()).or_default().kind = kind.to_owned();
         } else if !line.is_empty() {
             let (name, labels, value) = sample(line);
-            assert!(
-                name.starts_with(&current),
-                "{name} stands in the family {current}"
-            );
+            assert!(name.starts_with(&current), "{name} stands in the family {current}");
             let family = families.get_mut(&current).expect("a family has a head");
             let before = family.samples.insert((name, labels), value);
             assert!(before.is_none(), "a sample stands twice: {line}");

@@ -21,10 +21,7 @@ pub struct HttpAnswer {
 impl HttpAnswer {
     /// The value of a header; empty when it is missing.
     pub fn header(&self, name: &str) -> &str {
-        self.headers
-            .iter()
-            .find(|(found, _)| found == name)
-            .map_or("", |(_, value)| value)
+        self.headers.iter().find(|(found, _)| found == name).map_or("", |(_, value)| value)
     }
 
     /// The body as text.
@@ -47,9 +44,7 @@ pub fn get(address: &str, path: &str) -> HttpAnswer {
 /// When there is no answer.
 pub fn request(address: &str, method: &str, path: &str, body: &str) -> HttpAnswer {
     let mut stream = TcpStream::connect(address).expect("a server listens");
-    stream
-        .set_read_timeout(Some(crate::deadline(READ_LIMIT)))
-        .expect("a limit above 0");
+    stream.set_read_timeout(Some(crate::deadline(READ_LIMIT))).expect("a limit above 0");
     write!(
         stream,
         "{method} {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}",
@@ -62,10 +57,8 @@ pub fn request(address: &str, method: &str, path: &str, body: &str) -> HttpAnswe
 }
 
 fn parse(answer: &[u8]) -> HttpAnswer {
-    let head_end = answer
-        .windows(4)
-        .position(|window| window == b"\r\n\r\n")
-        .expect("an answer has a head");
+    let head_end =
+        answer.windows(4).position(|window| window == b"\r\n\r\n").expect("an answer has a head");
     let head = String::from_utf8_lossy(&answer[..head_end]).into_owned();
     let mut lines = head.lines();
     let status = lines
@@ -78,18 +71,9 @@ fn parse(answer: &[u8]) -> HttpAnswer {
         .map(|(name, value)| (name.to_ascii_lowercase(), value.trim().to_owned()))
         .collect();
     let body = &answer[head_end + 4..];
-    let chunked = headers
-        .iter()
-        .any(|(name, value)| name == "transfer-encoding" && value == "chunked");
-    HttpAnswer {
-        status,
-        headers,
-        body: if chunked {
-            join_chunks(body)
-        } else {
-            body.to_vec()
-        },
-    }
+    let chunked =
+        headers.iter().any(|(name, value)| name == "transfer-encoding" && value == "chunked");
+    HttpAnswer { status, headers, body: if chunked { join_chunks(body) } else { body.to_vec() } }
 }
 
 fn join_chunks(mut rest: &[u8]) -> Vec<u8> {

@@ -42,10 +42,7 @@ pub fn free_port() -> u16 {
             return port;
         }
     }
-    panic!(
-        "no free port between {FIRST_PORT} and {}",
-        FIRST_PORT + PORT_COUNT
-    );
+    panic!("no free port between {FIRST_PORT} and {}", FIRST_PORT + PORT_COUNT);
 }
 
 /// How to start one member.
@@ -220,11 +217,8 @@ impl MemberBuilder {
         let initial = if self.initial_cluster.is_empty() {
             format!("{}={peer}", self.name)
         } else {
-            let members: Vec<_> = self
-                .initial_cluster
-                .iter()
-                .map(|(name, url)| format!("{name}={url}"))
-                .collect();
+            let members: Vec<_> =
+                self.initial_cluster.iter().map(|(name, url)| format!("{name}={url}")).collect();
             members.join(",")
         };
         let mut arguments = vec![
@@ -232,18 +226,11 @@ impl MemberBuilder {
             format!("--data-dir={}", self.data_folder.display()),
             format!("--listen-client-urls={client}"),
             format!("--advertise-client-urls={client}"),
-            format!(
-                "--listen-peer-urls={}://{}",
-                self.peer_scheme,
-                self.peer_address()
-            ),
+            format!("--listen-peer-urls={}://{}", self.peer_scheme, self.peer_address()),
             format!("--initial-advertise-peer-urls={peer}"),
             format!("--initial-cluster={initial}"),
             "--initial-cluster-token=metastore-tests".into(),
-            format!(
-                "--initial-cluster-state={}",
-                if self.existing { "existing" } else { "new" }
-            ),
+            format!("--initial-cluster-state={}", if self.existing { "existing" } else { "new" }),
         ];
         if self.finds_members {
             arguments.retain(|argument| !argument.starts_with("--initial-cluster"));
@@ -261,17 +248,9 @@ impl MemberBuilder {
         let mut command = Command::new(programs::strace());
         command
             // As a grandchild, so that the process which was started is the member.
-            .args([
-                "--daemonize",
-                "--follow-forks",
-                "--seccomp-bpf",
-                "--quiet=all",
-            ])
+            .args(["--daemonize", "--follow-forks", "--seccomp-bpf", "--quiet=all"])
             .args(["--output=/dev/null", "--trace=fsync,fdatasync"])
-            .arg(format!(
-                "--inject=fsync,fdatasync:delay_exit={}",
-                delay.as_micros()
-            ))
+            .arg(format!("--inject=fsync,fdatasync:delay_exit={}", delay.as_micros()))
             .arg(program);
         command
     }
@@ -300,9 +279,7 @@ impl MemberBuilder {
     pub async fn run_to_end(self) -> (ExitStatus, String) {
         let mut member = self.spawn();
         member.expected_to_fail = true;
-        let status = member
-            .wait_for_exit("it refuses to start", STOP_LIMIT)
-            .await;
+        let status = member.wait_for_exit("it refuses to start", STOP_LIMIT).await;
         (status, member.log())
     }
 }
@@ -359,10 +336,7 @@ impl Member {
     pub fn metric(&self, sample: &str) -> f64 {
         let families = exposition::parse(&http::get(&self.address(), "/metrics").text());
         let samples = families.values().flat_map(|family| &family.samples);
-        samples
-            .filter(|((name, _), _)| name == sample)
-            .map(|(_, value)| value)
-            .sum()
+        samples.filter(|((name, _), _)| name == sample).map(|(_, value)| value).sum()
     }
 
     /// Everything that the current process wrote.
@@ -371,10 +345,7 @@ impl Member {
     }
 
     fn log_path(&self) -> PathBuf {
-        self.builder
-            .folder
-            .path()
-            .join(format!("log-{}.txt", self.starts))
+        self.builder.folder.path().join(format!("log-{}.txt", self.starts))
     }
 
     fn launch(&mut self) {
@@ -393,10 +364,7 @@ impl Member {
             .stderr(log)
             .spawn()
             .unwrap_or_else(|error| {
-                panic!(
-                    "cannot start {}: {error}",
-                    self.builder.program.path().display()
-                )
+                panic!("cannot start {}: {error}", self.builder.program.path().display())
             });
         self.child = Some(child);
     }
@@ -422,11 +390,7 @@ impl Member {
 
     /// Whether the process has ended. It is forgotten then.
     pub fn try_exit(&mut self) -> Option<ExitStatus> {
-        let status = self
-            .child
-            .as_mut()?
-            .try_wait()
-            .expect("own child can be waited for")?;
+        let status = self.child.as_mut()?.try_wait().expect("own child can be waited for")?;
         self.child = None;
         Some(status)
     }
@@ -449,14 +413,8 @@ impl Member {
 
     /// Sends a signal.
     pub fn signal(&self, signal: Signal) {
-        let child = self
-            .child
-            .as_ref()
-            .unwrap_or_else(|| panic!("{} runs not", self.builder.name));
-        let id = i32::try_from(child.id())
-            .ok()
-            .and_then(Pid::from_raw)
-            .expect("a process id");
+        let child = self.child.as_ref().unwrap_or_else(|| panic!("{} runs not", self.builder.name));
+        let id = i32::try_from(child.id()).ok().and_then(Pid::from_raw).expect("a process id");
         kill_process(id, signal).expect("own child can be signalled");
     }
 
@@ -507,11 +465,7 @@ impl Member {
     pub async fn answers(&self) {
         let client = self.client();
         eventually("a linearizable read is answered", START_LIMIT, || async {
-            client
-                .get("health")
-                .await
-                .map(drop)
-                .map_err(|status| status.to_string())
+            client.get("health").await.map(drop).map_err(|status| status.to_string())
         })
         .await;
     }
@@ -520,13 +474,9 @@ impl Member {
     pub fn assert_log_is_clean(&self) {
         for line in self.log().lines() {
             let bad = line.contains("panicked at")
-                || [
-                    "\"level\":\"error\"",
-                    "\"level\":\"fatal\"",
-                    "\"level\":\"panic\"",
-                ]
-                .iter()
-                .any(|level| line.contains(level));
+                || ["\"level\":\"error\"", "\"level\":\"fatal\"", "\"level\":\"panic\""]
+                    .iter()
+                    .any(|level| line.contains(level));
             assert!(!bad, "{} logged: {line}", self.builder.name);
         }
     }

@@ -49,10 +49,7 @@ where
 /// When the test takes longer.
 pub async fn within(limit: Duration, test: impl Future<Output = ()>) {
     let mut test = std::pin::pin!(test);
-    if tokio::time::timeout(deadline(limit), &mut test)
-        .await
-        .is_err()
-    {
+    if tokio::time::timeout(deadline(limit), &mut test).await.is_err() {
         panic!("the test takes longer than {limit:?}");
     }
 }

@@ -52,9 +52,7 @@ pub fn subject() -> Program {
 /// When they cannot be installed.
 pub fn tool(name: &str) -> PathBuf {
     static FOLDER: OnceLock<PathBuf> = OnceLock::new();
-    FOLDER
-        .get_or_init(|| installed_by("tools/install.sh"))
-        .join(name)
+    FOLDER.get_or_init(|| installed_by("tools/install.sh")).join(name)
 }
 
 /// A command that runs a program of `tests/clients` with its libraries: `run-python`, `run-node`
@@ -65,9 +63,7 @@ pub fn tool(name: &str) -> PathBuf {
 /// When they cannot be installed.
 pub fn client_runner(name: &str) -> PathBuf {
     static FOLDER: OnceLock<PathBuf> = OnceLock::new();
-    FOLDER
-        .get_or_init(|| installed_by("tools/install-clients.sh"))
-        .join(name)
+    FOLDER.get_or_init(|| installed_by("tools/install-clients.sh")).join(name)
 }
 
 /// promtool, which `tests/tools/install-promtool.sh` finds or installs on first use.
@@ -105,9 +101,7 @@ pub fn accessibility_checker() -> String {
 /// When it cannot be installed, or must not trace.
 pub fn strace() -> PathBuf {
     static PROGRAM: OnceLock<PathBuf> = OnceLock::new();
-    PROGRAM
-        .get_or_init(|| installed_by("tools/install-strace.sh").join("strace"))
-        .clone()
+    PROGRAM.get_or_init(|| installed_by("tools/install-strace.sh").join("strace")).clone()
 }
 
 /// Path of the browser's driver, which `tests/tools/install-browser.sh` finds or installs on first use. `None`: it
@@ -117,11 +111,7 @@ pub fn browser_driver() -> Option<PathBuf> {
     let install = || {
         let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tools/install-browser.sh");
         let mut command = Command::new("bash");
-        let output = command
-            .arg(script)
-            .stderr(std::process::Stdio::inherit())
-            .output()
-            .ok()?;
+        let output = command.arg(script).stderr(std::process::Stdio::inherit()).output().ok()?;
         let folder = String::from_utf8(output.stdout).ok()?;
         let folder = folder.lines().last().filter(|_| output.status.success())?;
         Some(Path::new(folder).join("chromedriver"))
@@ -137,17 +127,9 @@ fn installed_by(script: &str) -> PathBuf {
         .stderr(std::process::Stdio::inherit())
         .output()
         .expect("bash is needed to install the test tools");
-    assert!(
-        output.status.success(),
-        "{} failed: run it by hand to see why",
-        script.display()
-    );
+    assert!(output.status.success(), "{} failed: run it by hand to see why", script.display());
     let text = String::from_utf8(output.stdout).expect("the script prints a path");
-    PathBuf::from(
-        text.lines()
-            .last()
-            .expect("the script prints the folder last"),
-    )
+    PathBuf::from(text.lines().last().expect("the script prints the folder last"))
 }
 
 /// `target/<profile>/metastore`, next to the test executable that runs.
@@ -164,10 +146,8 @@ fn metastore() -> &'static Path {
         }
         let test = std::env::current_exe().expect("the running test has a path");
         // target/<profile>/deps/<test>
-        let profile = test
-            .ancestors()
-            .nth(2)
-            .expect("test executables live in target/<profile>/deps");
+        let profile =
+            test.ancestors().nth(2).expect("test executables live in target/<profile>/deps");
         let program = profile.join("metastore");
         assert!(
             program.is_file(),

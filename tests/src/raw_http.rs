@@ -25,11 +25,7 @@ pub struct HttpRequest {
 impl HttpRequest {
     /// A request without a body.
     pub fn new(method: &str, target: &str) -> Self {
-        Self {
-            method: method.to_owned(),
-            target: target.to_owned(),
-            ..Self::default()
-        }
+        Self { method: method.to_owned(), target: target.to_owned(), ..Self::default() }
     }
 
     /// Sets the body.
@@ -45,9 +41,7 @@ impl HttpRequest {
     }
 
     fn has(&self, name: &str) -> bool {
-        self.headers
-            .iter()
-            .any(|(other, _)| other.eq_ignore_ascii_case(name))
+        self.headers.iter().any(|(other, _)| other.eq_ignore_ascii_case(name))
     }
 
     fn head(&self, address: &str) -> String {
@@ -70,10 +64,7 @@ impl HttpRequest {
     /// Sends it to `host:port` and reads the head of the answer.
     pub async fn open(&self, address: &str) -> HttpStream {
         let mut stream = TcpStream::connect(address).await.expect("it listens");
-        stream
-            .write_all(self.head(address).as_bytes())
-            .await
-            .expect("it reads the head");
+        stream.write_all(self.head(address).as_bytes()).await.expect("it reads the head");
         // A server that refuses a body may close before it has read it all.
         let _ = stream.write_all(&self.body).await;
         let mut reader = BufReader::new(stream);
@@ -94,35 +85,23 @@ impl HttpRequest {
             .filter_map(|line| line.split_once(':'))
             .map(|(name, value)| (name.to_ascii_lowercase(), value.trim().to_owned()))
             .collect();
-        HttpStream {
-            status,
-            headers,
-            reader,
-            pending: Vec::new(),
-        }
+        HttpStream { status, headers, reader, pending: Vec::new() }
     }
 
     /// Sends it and reads the whole answer.
     pub async fn send(&self, address: &str) -> HttpAnswer {
         let mut stream = self.open(address).await;
         let body = stream.rest(self.method == "HEAD").await;
-        HttpAnswer {
-            status: stream.status,
-            headers: stream.headers,
-            body,
-        }
+        HttpAnswer { status: stream.status, headers: stream.headers, body }
     }
 }
 
 async fn read_line(reader: &mut BufReader<TcpStream>) -> String {
     let mut line = Vec::new();
-    tokio::time::timeout(
-        crate::deadline(ANSWER_LIMIT),
-        reader.read_until(b'\n', &mut line),
-    )
-    .await
-    .expect("a line in time")
-    .expect("an open connection");
+    tokio::time::timeout(crate::deadline(ANSWER_LIMIT), reader.read_until(b'\n', &mut line))
+        .await
+        .expect("a line in time")
+        .expect("an open connection");
     String::from_utf8_lossy(&line).into_owned()
 }
 
@@ -159,10 +138,7 @@ impl HttpAnswer {
 }
 
 fn find<'a>(headers: &'a [(String, String)], name: &str) -> Option<&'a str> {
-    headers
-        .iter()
-        .find(|(other, _)| other == name)
-        .map(|(_, value)| value.as_str())
+    headers.iter().find(|(other, _)| other == name).map(|(_, value)| value.as_str())
 }
 
 /// An answer that is still coming.
@@ -225,9 +201,7 @@ impl HttpStream {
 
     async fn rest(&mut self, no_body: bool) -> Vec<u8> {
         let mut body = Vec::new();
-        let length = self
-            .header("content-length")
-            .and_then(|length| length.parse::<usize>().ok());
+        let length = self.header("content-length").and_then(|length| length.parse::<usize>().ok());
         if no_body || length == Some(0) {
             return body;
         }

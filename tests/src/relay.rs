@@ -48,19 +48,12 @@ pub struct Link {
 impl Link {
     /// A link that behaves alike in both directions.
     pub fn both_ways(direction: Direction) -> Self {
-        Self {
-            requests: direction,
-            answers: direction,
-            refuses: false,
-        }
+        Self { requests: direction, answers: direction, refuses: false }
     }
 
     /// A long link.
     pub fn with_round_trip(time: Duration) -> Self {
-        Self::both_ways(Direction {
-            latency: time / 2,
-            ..Direction::default()
-        })
+        Self::both_ways(Direction { latency: time / 2, ..Direction::default() })
     }
 
     /// A slow link.
@@ -73,10 +66,7 @@ impl Link {
 
     /// A cut cable.
     pub fn silent() -> Self {
-        Self::both_ways(Direction {
-            is_silent: true,
-            ..Direction::default()
-        })
+        Self::both_ways(Direction { is_silent: true, ..Direction::default() })
     }
 }
 
@@ -96,11 +86,7 @@ impl Relay {
         let listener = listen(address).expect("the port is free");
         let link = watch::Sender::new(link);
         let accepting = tokio::spawn(accept(listener, address, target, link.subscribe()));
-        Self {
-            address,
-            link,
-            accepting,
-        }
+        Self { address, link, accepting }
     }
 
     /// `host:port` of the relay.
@@ -198,11 +184,7 @@ async fn carry(
             if !matches!(from.read_buf(&mut chunk).await, Ok(1..)) {
                 return;
             }
-            let Direction {
-                latency,
-                bytes_per_second,
-                ..
-            } = direction(&link.borrow());
+            let Direction { latency, bytes_per_second, .. } = direction(&link.borrow());
             let now = Instant::now();
             free_at = match bytes_per_second {
                 None => now,
@@ -282,10 +264,7 @@ mod tests {
         stream.read_exact(&mut late).await.unwrap();
         assert_eq!(late, [7]);
 
-        relay.set(Link {
-            refuses: true,
-            ..Link::default()
-        });
+        relay.set(Link { refuses: true, ..Link::default() });
         let reset = stream.read_exact(&mut late).await.unwrap_err();
         assert_eq!(reset.kind(), io::ErrorKind::ConnectionReset);
         crate::eventually("new connections are refused", ROUND_TRIP, || async {

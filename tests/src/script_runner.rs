@@ -80,10 +80,7 @@ pub async fn compare(stores: &mut [Store], script: &str) -> Result<(), Box<Diffe
         stores,
         "(reset)",
         "(reset)",
-        &bases
-            .iter()
-            .map(|base| format!("{base:?}"))
-            .collect::<Vec<_>>(),
+        &bases.iter().map(|base| format!("{base:?}")).collect::<Vec<_>>(),
     )?;
     let base = base.expect("the oracle can be reset");
 
@@ -94,13 +91,7 @@ pub async fn compare(stores: &mut [Store], script: &str) -> Result<(), Box<Diffe
             settle(stores, &done).await?;
         }
         let answers = join_all(stores.iter_mut().map(|store| async move {
-            let step = parse(
-                text,
-                Symbols {
-                    base,
-                    member: store.member,
-                },
-            );
+            let step = parse(text, Symbols { base, member: store.member });
             tokio::time::timeout(deadline(ANSWER_LIMIT), store.execute(step))
                 .await
                 .unwrap_or_else(|_| "NO ANSWER".into())
@@ -110,9 +101,7 @@ pub async fn compare(stores: &mut [Store], script: &str) -> Result<(), Box<Diffe
     }
     settle(stores, &done).await?;
     let hashes = join_all(
-        stores
-            .iter_mut()
-            .map(|store| store.execute(Step::HashKv(pb::HashKvRequest::default()))),
+        stores.iter_mut().map(|store| store.execute(Step::HashKv(pb::HashKvRequest::default()))),
     )
     .await;
     check(stores, &done, "(final hashkv 0)", &hashes)
@@ -121,9 +110,7 @@ pub async fn compare(stores: &mut [Store], script: &str) -> Result<(), Box<Diffe
 /// Whether the answer to a step depends on how far the watchers have come: etcd catches up in a loop
 /// of 100 ms, so a watcher that is cancelled before saw nothing of its history.
 fn depends_on_what_watchers_saw(step: &str) -> bool {
-    ["settle", "compact", "cancel", "progress"]
-        .iter()
-        .any(|verb| step.starts_with(verb))
+    ["settle", "compact", "cancel", "progress"].iter().any(|verb| step.starts_with(verb))
 }
 
 fn check(
@@ -150,9 +137,7 @@ async fn settle(stores: &[Store], script: &str) -> Result<(), Box<Difference>> {
     }
     let start = Instant::now();
     loop {
-        let quiet = stores
-            .iter()
-            .all(|store| store.streams.values().all(WatchStream::is_quiet));
+        let quiet = stores.iter().all(|store| store.streams.values().all(WatchStream::is_quiet));
         let seen: Vec<_> = stores.iter().map(Store::watched).collect();
         let result = check(stores, script, "(watch streams)", &seen);
         let over = start.elapsed() > deadline(SETTLE_LIMIT);
@@ -171,12 +156,7 @@ impl Store {
         })
         .await;
         let member = status.header.map_or(0, |header| header.member_id);
-        Self {
-            name: name.to_owned(),
-            client,
-            member,
-            streams: BTreeMap::new(),
-        }
+        Self { name: name.to_owned(), client, member, streams: BTreeMap::new() }
     }
 
     /// Removes all keys, leases and watchers; returns the revision then.
@@ -194,21 +174,13 @@ impl Store {
             };
             client.maintenance.alarm(request).await.map_err(text)?;
         }
-        let leases = client
-            .lease
-            .lease_leases(pb::LeaseLeasesRequest {})
-            .await
-            .map_err(text)?;
+        let leases = client.lease.lease_leases(pb::LeaseLeasesRequest {}).await.map_err(text)?;
         for lease in leases.into_inner().leases {
             let request = pb::LeaseRevokeRequest { id: lease.id };
             client.lease.lease_revoke(request).await.map_err(text)?;
         }
         let all = Bytes::from_static(b"\0");
-        let request = pb::DeleteRangeRequest {
-            key: all.clone(),
-            range_end: all,
-            prev_kv: false,
-        };
+        let request = pb::DeleteRangeRequest { key: all.clone(), range_end: all, prev_kv: false };
         let answer = client.kv.delete_range(request).await.map_err(text)?;
         Ok(crate::client::revision(answer.into_inner().header))
     }
@@ -230,35 +202,22 @@ impl Store {
                 show(answer, |answer| header(answer.header))
             }
             Step::Grant(request) => show(client.lease.lease_grant(request).await, |answer| {
-                let id = if request.id == 0 {
-                    "chosen".into()
-                } else {
-                    answer.id.to_string()
-                };
-                assert!(
-                    request.id != 0 || answer.id > 0,
-                    "a chosen lease id is positive"
-                );
-                format!(
-                    "{} id={id} ttl={} {}",
-                    header(answer.header),
-                    answer.ttl,
-                    answer.error
-                )
+                let id = if request.id == 0 { "chosen".into() } else { answer.id.to_string() };
+                assert!(request.id != 0 || answer.id > 0, "a chosen lease id is positive");
+                format!("{} id={id} ttl={} {}", header(answer.header), answer.ttl, answer.error)
             }),
-            Step::Revoke(request) => show(client.lease.lease_revoke(request).await, |answer| {
-                header(answer.header)
-            }),
+            Step::Revoke(request) => {
+                show(client.lease.lease_revoke(request).await, |answer| header(answer.header))
+            }
             Step::TimeToLive(request) => {
                 show(client.lease.lease_time_to_live(request).await, time_to_live)
             }
-            Step::Leases => show(
-                client.lease.lease_leases(pb::LeaseLeasesRequest {}).await,
-                |answer| {
+            Step::Leases => {
+                show(client.lease.lease_leases(pb::LeaseLeasesRequest {}).await, |answer| {
                     let ids: Vec<_> = answer.leases.iter().map(|lease| lease.id).collect();
                     format!("{} {ids:?}", header(answer.header))
-                },
-            ),
+                })
+            }
             Step::KeepAlive(request) => keep_alive(client, request).await,
             Step::HashKv(request) => show(client.maintenance.hash_kv(request).await, |answer| {
                 format!(
@@ -269,13 +228,9 @@ impl Store {
                     answer.hash_revision
                 )
             }),
-            Step::Status => show(
-                client
-                    .maintenance
-                    .status(pb::StatusRequest::default())
-                    .await,
-                status_response,
-            ),
+            Step::Status => {
+                show(client.maintenance.status(pb::StatusRequest::default()).await, status_response)
+            }
             Step::Watch { stream, request } => self.watch(stream, request).await,
             Step::Cancel { stream, id } => {
                 let request = RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: id });
@@ -320,9 +275,7 @@ impl Store {
                 })
             }
             Step::MoveLeader(request) => {
-                show(client.maintenance.move_leader(request).await, |answer| {
-                    header(answer.header)
-                })
+                show(client.maintenance.move_leader(request).await, |answer| header(answer.header))
             }
             Step::Alarm(request) => {
                 let member = self.member;
@@ -343,9 +296,7 @@ impl Store {
             }
             Step::Defragment => {
                 let request = pb::DefragmentRequest::default();
-                show(client.maintenance.defragment(request).await, |answer| {
-                    header(answer.header)
-                })
+                show(client.maintenance.defragment(request).await, |answer| header(answer.header))
             }
             Step::Raw { path, message } => raw(client, &path, message).await,
         }
@@ -361,10 +312,7 @@ impl Store {
         let answered = |log: &[pb::WatchResponse]| log.iter().filter(|r| r.created).count();
         let before = stream.count(answered);
         stream.send(RequestUnion::CreateRequest(request));
-        match stream
-            .wait(|log| answered(log) > before, ANSWER_LIMIT)
-            .await
-        {
+        match stream.wait(|log| answered(log) > before, ANSWER_LIMIT).await {
             true => "answered".into(),
             false => "not answered".into(),
         }
@@ -408,18 +356,11 @@ struct Seen {
 impl WatchStream {
     fn open(mut client: Client) -> Self {
         let (requests, receiver) = mpsc::unbounded_channel();
-        let seen = Arc::new(Mutex::new(Seen {
-            responses: Vec::new(),
-            end: None,
-            last: Instant::now(),
-        }));
+        let seen =
+            Arc::new(Mutex::new(Seen { responses: Vec::new(), end: None, last: Instant::now() }));
         let log = seen.clone();
         let reader = tokio::spawn(async move {
-            let end = match client
-                .watch
-                .watch(UnboundedReceiverStream::new(receiver))
-                .await
-            {
+            let end = match client.watch.watch(UnboundedReceiverStream::new(receiver)).await {
                 Err(status) => error(&status),
                 Ok(answer) => {
                     let mut answers = answer.into_inner();
@@ -438,18 +379,12 @@ impl WatchStream {
             };
             log.lock().end = Some(end);
         });
-        Self {
-            requests,
-            seen,
-            reader,
-        }
+        Self { requests, seen, reader }
     }
 
     fn send(&self, request: RequestUnion) {
         // A stream that the server ended takes no more requests: its end is in the log.
-        let _ = self.requests.send(pb::WatchRequest {
-            request_union: Some(request),
-        });
+        let _ = self.requests.send(pb::WatchRequest { request_union: Some(request) });
         self.seen.lock().last = Instant::now();
     }
 
@@ -545,11 +480,7 @@ fn watch_control(response: &pb::WatchResponse) -> String {
         "{}{}{} {} compact={} {}",
         if response.created { "created" } else { "" },
         if response.canceled { "canceled" } else { "" },
-        if response.created || response.canceled {
-            ""
-        } else {
-            "progress"
-        },
+        if response.created || response.canceled { "" } else { "progress" },
         header(response.header),
         response.compact_revision,
         response.cancel_reason
@@ -595,9 +526,9 @@ fn header(header: Option<pb::ResponseHeader>) -> String {
 
 fn bytes_text(bytes: &[u8]) -> String {
     if bytes.len() > SHOWN_VALUE_BYTES {
-        let sum = bytes.iter().fold(0u32, |sum, byte| {
-            sum.wrapping_mul(31).wrapping_add(u32::from(*byte))
-        });
+        let sum = bytes
+            .iter()
+            .fold(0u32, |sum, byte| sum.wrapping_mul(31).wrapping_add(u32::from(*byte)));
         return format!("<{} bytes, sum {sum}>", bytes.len());
     }
     bytes.escape_ascii().to_string()
@@ -620,10 +551,7 @@ fn key_value(pair: &EncodedKeyValue) -> String {
 }
 
 fn key_values(pairs: &[EncodedKeyValue]) -> String {
-    format!(
-        "[{}]",
-        pairs.iter().map(key_value).collect::<Vec<_>>().join(", ")
-    )
+    format!("[{}]", pairs.iter().map(key_value).collect::<Vec<_>>().join(", "))
 }
 
 fn range_response(answer: pb::RangeResponse) -> String {
@@ -662,20 +590,12 @@ async fn range_stream(mut client: Client, request: pb::RangeRequest) -> String {
 }
 
 fn put_response(answer: pb::PutResponse) -> String {
-    let previous = answer
-        .prev_kv
-        .as_ref()
-        .map_or_else(|| "-".into(), key_value);
+    let previous = answer.prev_kv.as_ref().map_or_else(|| "-".into(), key_value);
     format!("{} prev={previous}", header(answer.header))
 }
 
 fn delete_response(answer: pb::DeleteRangeResponse) -> String {
-    format!(
-        "{} deleted={} {}",
-        header(answer.header),
-        answer.deleted,
-        key_values(&answer.prev_kvs)
-    )
+    format!("{} deleted={} {}", header(answer.header), answer.deleted, key_values(&answer.prev_kvs))
 }
 
 fn txn_response(answer: pb::TxnResponse) -> String {
@@ -690,12 +610,7 @@ fn txn_response(answer: pb::TxnResponse) -> String {
             Some(OperationResponse::ResponseTxn(answer)) => txn_response(answer),
         })
         .collect();
-    format!(
-        "{} succeeded={} ({})",
-        header(answer.header),
-        answer.succeeded,
-        operations.join("; ")
-    )
+    format!("{} succeeded={} ({})", header(answer.header), answer.succeeded, operations.join("; "))
 }
 
 fn time_to_live(answer: pb::LeaseTimeToLiveResponse) -> String {
@@ -720,11 +635,7 @@ async fn keep_alive(mut client: Client, request: pb::LeaseKeepAliveRequest) -> S
     // The request stream stays open until the answer is here.
     let (sender, receiver) = mpsc::unbounded_channel();
     let _ = sender.send(request);
-    let answer = match client
-        .lease
-        .lease_keep_alive(UnboundedReceiverStream::new(receiver))
-        .await
-    {
+    let answer = match client.lease.lease_keep_alive(UnboundedReceiverStream::new(receiver)).await {
         Err(status) => return error(&status),
         Ok(answer) => answer.into_inner().message().await,
     };
@@ -732,12 +643,7 @@ async fn keep_alive(mut client: Client, request: pb::LeaseKeepAliveRequest) -> S
         Err(status) => error(&status),
         Ok(None) => "ended".into(),
         Ok(Some(answer)) => {
-            format!(
-                "{} id={} ttl={}",
-                header(answer.header),
-                answer.id,
-                answer.ttl
-            )
+            format!("{} id={} ttl={}", header(answer.header), answer.id, answer.ttl)
         }
     }
 }
@@ -778,9 +684,7 @@ fn status_response(answer: pb::StatusResponse) -> String {
         0 < answer.db_size_in_use && answer.db_size_in_use <= answer.db_size,
         answer.raft_index >= answer.raft_applied_index,
         answer.raft_applied_index > 0,
-        answer
-            .header
-            .is_some_and(|header| header.raft_term == answer.raft_term),
+        answer.header.is_some_and(|header| header.raft_term == answer.raft_term),
         answer.downgrade_info,
     )
 }
@@ -792,11 +696,7 @@ fn members(own: u64, head: Option<pb::ResponseHeader>, members: &[pb::Member]) -
         .iter()
         .map(|member| {
             let urls = if member.id == own {
-                format!(
-                    "own, {} and {} URLs",
-                    member.peer_ur_ls.len(),
-                    member.client_ur_ls.len()
-                )
+                format!("own, {} and {} URLs", member.peer_ur_ls.len(), member.client_ur_ls.len())
             } else {
                 format!("{:?} {:?}", member.peer_ur_ls, member.client_ur_ls)
             };
@@ -815,10 +715,7 @@ async fn raw(client: Client, path: &str, message: Bytes) -> String {
         return format!("no connection: {failure}");
     }
     let path = path.parse().expect("a path");
-    match grpc
-        .unary(tonic::Request::new(message), path, BytesCodec)
-        .await
-    {
+    match grpc.unary(tonic::Request::new(message), path, BytesCodec).await {
         Ok(_) => format!("{:?}", Code::Ok),
         Err(status) => format!("{:?}", status.code()),
     }

@@ -195,13 +195,7 @@ impl Simulation {
             let own = directory.path().join(id.to_string());
             members.insert(id, Member::new(id, own, surroundings.clone(), seed));
         }
-        let Surroundings {
-            network,
-            failures,
-            lease_ends,
-            snapshots,
-            ..
-        } = surroundings;
+        let Surroundings { network, failures, lease_ends, snapshots, .. } = surroundings;
         let doors = members.values().map(|member| member.door.clone()).collect();
         let shared = Arc::new(Shared::new(doors, lease_ends, failures.clone()));
         let clients = Clock::new(0);
@@ -214,18 +208,14 @@ impl Simulation {
         for id in 0..TENANTS {
             clients.runtime.spawn(tenant(shared.clone(), id, seed));
         }
-        clients
-            .runtime
-            .spawn(administrator(shared.clone(), plan, seed));
+        clients.runtime.spawn(administrator(shared.clone(), plan, seed));
         let first_members: Vec<u64> = (1..=plan.first_members).collect();
         for id in &first_members {
             let member = members.get_mut(id).unwrap();
             member.configure(&first_members, true);
             member.start(0);
         }
-        let first_fault = plan
-            .has_faults
-            .then(|| (FAULTS_BEGIN, vec![Event::NextFault]));
+        let first_fault = plan.has_faults.then(|| (FAULTS_BEGIN, vec![Event::NextFault]));
         Self {
             tick: 0,
             random,
@@ -245,10 +235,7 @@ impl Simulation {
 
     fn step(&mut self) -> Result<(), String> {
         self.tick += 1;
-        self.shared
-            .lease_ends
-            .now
-            .store(self.tick, Ordering::Relaxed);
+        self.shared.lease_ends.now.store(self.tick, Ordering::Relaxed);
         for event in self.events.remove(&self.tick).unwrap_or_default() {
             self.happen(event);
         }
@@ -280,12 +267,8 @@ impl Simulation {
         }
         let removed =
             |member: &&Member| member.told_removed.load(Ordering::Relaxed) && !member.gone;
-        let removed: Vec<u64> = self
-            .members
-            .values()
-            .filter(removed)
-            .map(|member| member.id)
-            .collect();
+        let removed: Vec<u64> =
+            self.members.values().filter(removed).map(|member| member.id).collect();
         for id in removed {
             self.note(format!("{id} ends: it was removed"));
             if !self.shared.changes.removals.lock().contains(&id) {
@@ -301,18 +284,13 @@ impl Simulation {
     /// Restarts members with the newer version when they have stopped at one of its commands.
     fn upgrade_stopped_members(&mut self) {
         for id in 1..=MEMBER_ID_MAX {
-            let Member {
-                version, doomed, ..
-            } = &self.members[&id];
+            let Member { version, doomed, .. } = &self.members[&id];
             if !version.needs_upgrade.swap(false, Ordering::Relaxed) {
                 continue;
             }
             version.is_newer.store(true, Ordering::Relaxed);
             if !doomed.swap(true, Ordering::Relaxed) {
-                self.happen(Event::End {
-                    member: id,
-                    end: End::Killed,
-                });
+                self.happen(Event::End { member: id, end: End::Killed });
             }
             self.upgrades += 1;
             self.note(format!("{id} stopped at a new command, and is upgraded"));
@@ -328,9 +306,7 @@ impl Simulation {
         let limit = self.tick + RECOVERY_TICKS_MAX;
         while !done(self) {
             if self.tick >= limit {
-                return Err(format!(
-                    "waited {RECOVERY_TICKS_MAX} ms in vain until {what}"
-                ));
+                return Err(format!("waited {RECOVERY_TICKS_MAX} ms in vain until {what}"));
             }
             self.step()?;
         }
@@ -383,19 +359,12 @@ impl Simulation {
         }
         let id = up[self.random.random_range(0..up.len())];
         let exists = |other: &&Member| other.id != id && other.exists();
-        let others: Vec<u64> = self
-            .members
-            .values()
-            .filter(exists)
-            .map(|other| other.id)
-            .collect();
+        let others: Vec<u64> = self.members.values().filter(exists).map(|other| other.id).collect();
         match self.random.random_range(0..9) {
             0 => {
                 self.note(format!("isolate {id}"));
-                let pairs = others
-                    .into_iter()
-                    .flat_map(|other| [(id, other), (other, id)])
-                    .collect();
+                let pairs =
+                    others.into_iter().flat_map(|other| [(id, other), (other, id)]).collect();
                 self.cut(pairs);
             }
             1 => {
@@ -423,9 +392,7 @@ impl Simulation {
                 self.members.get_mut(&id).unwrap().paused_until = until;
             }
             7 => {
-                self.note(format!(
-                    "{id} is of the newer version, and proposes a new command"
-                ));
+                self.note(format!("{id} is of the newer version, and proposes a new command"));
                 self.propose_new_command(id);
             }
             _ => {
@@ -439,9 +406,7 @@ impl Simulation {
 
     /// Gives a member the newer version. If it leads, a command of this version gets into the log.
     fn propose_new_command(&self, id: u64) {
-        let Member {
-            version, doomed, ..
-        } = &self.members[&id];
+        let Member { version, doomed, .. } = &self.members[&id];
         if doomed.load(Ordering::Relaxed) {
             return;
         }
@@ -467,24 +432,14 @@ impl Simulation {
             return;
         }
         if self.random.random_bool(0.4) {
-            self.happen(Event::End {
-                member: id,
-                end: End::Killed,
-            });
+            self.happen(Event::End { member: id, end: End::Killed });
             return;
         }
         // Most often in the middle of a write: the process sees its disk fail before it ends.
         let operations = self.random.random_range(1..=6);
         self.members[&id].disk.lose_power_at_operation(operations);
         self.note(format!("power of {id} fails in {operations} operations"));
-        self.later(
-            1,
-            40,
-            Event::End {
-                member: id,
-                end: End::PowerLost,
-            },
-        );
+        self.later(1, 40, Event::End { member: id, end: End::PowerLost });
     }
 
     /// Ends all faults that last.
@@ -501,11 +456,7 @@ impl Simulation {
     /// The members whose processes run.
     fn running(&self) -> Vec<u64> {
         let up = |member: &&Member| member.is_up();
-        self.members
-            .values()
-            .filter(up)
-            .map(|member| member.id)
-            .collect()
+        self.members.values().filter(up).map(|member| member.id).collect()
     }
 
     /// Runs something on these members; all must be up.
@@ -576,12 +527,8 @@ impl Simulation {
         self.check_steadiness()?;
         self.shared.stop.store(true, Ordering::Relaxed);
         // Only the clients have other handles.
-        self.step_until("the clients end", |this| {
-            Arc::strong_count(&this.shared) == 1
-        })?;
-        self.step_until("all leases have ended", |this| {
-            this.shared.lease_ends.alive() == 0
-        })?;
+        self.step_until("the clients end", |this| Arc::strong_count(&this.shared) == 1)?;
+        self.step_until("all leases have ended", |this| this.shared.lease_ends.alive() == 0)?;
         self.shared.lease_ends.check()?;
         let members = self.equal_members()?;
         self.compare_members(&members)?;
@@ -636,10 +583,7 @@ impl Simulation {
                 Box::pin(async move {
                     let directory = member.directory.current();
                     let voters = directory.voters().map(|member| member.id);
-                    (
-                        member.replication.consensus.status(),
-                        voters.collect::<BTreeSet<_>>(),
-                    )
+                    (member.replication.consensus.status(), voters.collect::<BTreeSet<_>>())
                 })
             })?;
             let (states, voters): (Vec<_>, Vec<_>) = states.into_iter().unzip();
@@ -671,11 +615,7 @@ impl Simulation {
             Box::pin(async move {
                 let reader = member.keyspace.reader();
                 let hash = reader.hash_kv(0).expect("the present can be hashed");
-                (
-                    hash.hash,
-                    hash.revision,
-                    reader.hash().expect("an engine can be read"),
-                )
+                (hash.hash, hash.revision, reader.hash().expect("an engine can be read"))
             })
         })?;
         if hashes.iter().any(|hash| *hash != hashes[0]) {
@@ -688,19 +628,13 @@ impl Simulation {
     /// that were acknowledged. Returns the removed members.
     fn check_directory(&mut self, member: u64) -> Result<BTreeSet<u64>, String> {
         let mut answers = self.ask_all(&[member], |member| {
-            Box::pin(async move {
-                (
-                    member.directory.current(),
-                    member.replication.consensus.status(),
-                )
-            })
+            Box::pin(
+                async move { (member.directory.current(), member.replication.consensus.status()) },
+            )
         })?;
         let (directory, status) = answers.remove(0);
         let voters: BTreeSet<u64> = directory.voters().map(|member| member.id).collect();
-        let learners = directory
-            .members
-            .values()
-            .filter(|member| member.is_learner);
+        let learners = directory.members.values().filter(|member| member.is_learner);
         let learners: BTreeSet<u64> = learners.map(|member| member.id).collect();
         if voters != status.voters || learners != status.learners {
             return Err(format!("{directory:?} is not {status:?}"));
@@ -726,11 +660,8 @@ impl Simulation {
         members: &[u64],
         removed: &BTreeSet<u64>,
     ) -> Result<(), String> {
-        let others: Vec<u64> = self
-            .running()
-            .into_iter()
-            .filter(|id| removed.contains(id))
-            .collect();
+        let others: Vec<u64> =
+            self.running().into_iter().filter(|id| removed.contains(id)).collect();
         let states = self.ask_all(&others, |member| {
             Box::pin(async move { member.replication.consensus.status() })
         })?;
@@ -749,9 +680,8 @@ impl Simulation {
     }
 
     fn check_history(&mut self, member: u64) -> Result<String, String> {
-        let mut events = self.ask_all(&[member], |member| {
-            Box::pin(async move { all_events(&member) })
-        })?;
+        let mut events =
+            self.ask_all(&[member], |member| Box::pin(async move { all_events(&member) }))?;
         let events = events.remove(0);
         let operations = std::mem::take(&mut *self.shared.operations.lock());
         let watches = std::mem::take(&mut *self.shared.watches.lock());
@@ -774,11 +704,7 @@ impl Simulation {
             self.upgrades,
             self.tick,
         );
-        let history = History {
-            operations,
-            events,
-            watches,
-        };
+        let history = History { operations, events, watches };
         history.check_operations()?;
         history.check_watches()?;
         Ok(summary)
@@ -790,28 +716,23 @@ fn all_events(member: &Server) -> Vec<Change> {
     let reader = member.keyspace.reader();
     let scan = reader.events(1, i64::MAX, usize::MAX, &|_| true, false);
     let batches = scan.expect("nothing was compacted").batches;
-    let changes = batches
-        .into_iter()
-        .flat_map(|batch| batch.events)
-        .map(|event| {
-            let pair = event.key_value.decode().expect("the store's own pair");
-            Change {
-                revision: event.revision.main,
-                key: String::from_utf8(pair.key.to_vec()).expect("a client's key"),
-                value: (!event.tombstone).then(|| value_of(&pair.value)),
-                created: event.created,
-                previous: None,
-            }
-        });
+    let changes = batches.into_iter().flat_map(|batch| batch.events).map(|event| {
+        let pair = event.key_value.decode().expect("the store's own pair");
+        Change {
+            revision: event.revision.main,
+            key: String::from_utf8(pair.key.to_vec()).expect("a client's key"),
+            value: (!event.tombstone).then(|| value_of(&pair.value)),
+            created: event.created,
+            previous: None,
+        }
+    });
     changes.collect()
 }
 
 /// The folder of the members' disks: in memory where the system has such a folder, because a sync of a real disk
 /// takes longer than the rest.
 fn disks() -> tempfile::TempDir {
-    tempfile::tempdir_in("/dev/shm")
-        .or_else(|_| tempfile::tempdir())
-        .unwrap()
+    tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap()
 }
 
 /// Returns the simulation after it passed all checks; its members still run.
@@ -871,22 +792,16 @@ fn a_cluster_whose_log_was_purged_grows_from_one_member_to_five() {
         "SEED={seed}: members {leaders:?} sent {sent:?} snapshots to the next one"
     );
     let passed_on = simulation.snapshots.passed_on.load(Ordering::Relaxed);
-    assert!(
-        passed_on > 0,
-        "SEED={seed}: every leader had built a snapshot of its own"
-    );
+    assert!(passed_on > 0, "SEED={seed}: every leader had built a snapshot of its own");
 }
 
 /// Waits until the cluster takes writes, and returns its leader.
 fn first_leader(simulation: &mut Simulation) -> u64 {
     let takes_writes =
         |this: &mut Simulation| this.shared.acknowledged.load(Ordering::Relaxed) >= SOME_WRITES;
-    simulation
-        .step_until("the cluster takes writes", takes_writes)
-        .unwrap();
-    let leaders = simulation.ask_all(&[1], |member| {
-        Box::pin(async move { member.replication.leader() })
-    });
+    simulation.step_until("the cluster takes writes", takes_writes).unwrap();
+    let leaders =
+        simulation.ask_all(&[1], |member| Box::pin(async move { member.replication.leader() }));
     leaders.unwrap()[0].unwrap()
 }
 
@@ -938,15 +853,9 @@ fn a_new_leader_knows_a_member_that_the_one_before_has_added() {
 fn the_simulation_finds_a_log_that_does_not_sync() {
     let found = (0..FORGETFUL_RUNS_MAX).any(|_| {
         let seed = rand::random();
-        let plan = Plan {
-            is_forgetful: true,
-            ..FAULTS
-        };
+        let plan = Plan { is_forgetful: true, ..FAULTS };
         let failure = Simulation::new(seed, plan).run().err();
-        println!(
-            "seed {seed}: {}",
-            failure.as_deref().unwrap_or("nothing was found")
-        );
+        println!("seed {seed}: {}", failure.as_deref().unwrap_or("nothing was found"));
         failure.is_some()
     });
     assert!(found, "{FORGETFUL_RUNS_MAX} runs found nothing");

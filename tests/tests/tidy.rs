@@ -37,22 +37,14 @@ fn files_below(folder: &str) -> Vec<PathBuf> {
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(&folder).expect("a folder of the repository") {
             let path = entry.expect("a readable entry").path();
-            let name = path
-                .file_name()
-                .expect("entries have names")
-                .to_string_lossy()
-                .into_owned();
+            let name = path.file_name().expect("entries have names").to_string_lossy().into_owned();
             if path.is_dir() {
                 if !name.starts_with('.') && !SKIPPED.contains(&name.as_str()) {
                     folders.push(path);
                 }
             } else if name != ".git" {
                 // In a second work tree of git `.git` is a file.
-                found.push(
-                    path.strip_prefix(root())
-                        .expect("below the root")
-                        .to_owned(),
-                );
+                found.push(path.strip_prefix(root()).expect("below the root").to_owned());
             }
         }
     }
@@ -103,20 +95,11 @@ const ALLOWED_ARROWS: &[(&str, &str)] = &[
     ("network", "telemetry certificates"),
     ("options", "proto telemetry network"),
     ("tokens", "proto auth certificates"),
-    (
-        "data-directory",
-        "proto telemetry store store-rocksdb consensus",
-    ),
-    (
-        "etcd-files",
-        "proto revision-model store auth raft-log consensus data-directory",
-    ),
+    ("data-directory", "proto telemetry store store-rocksdb consensus"),
+    ("etcd-files", "proto revision-model store auth raft-log consensus data-directory"),
     // One etcd, and the member that hosts it.
     ("replication", "proto telemetry consensus"),
-    (
-        "keyspace",
-        "proto telemetry store watch lease auth tokens replication",
-    ),
+    ("keyspace", "proto telemetry store watch lease auth tokens replication"),
     (
         "member",
         "proto telemetry store watch auth raft-log consensus network data-directory replication keyspace",
@@ -125,20 +108,14 @@ const ALLOWED_ARROWS: &[(&str, &str)] = &[
     ("grpc", "proto telemetry network"),
     // The client of a cluster, and how this one takes the place of another.
     ("client", "proto network grpc"),
-    (
-        "follow",
-        "proto telemetry store consensus data-directory etcd-files keyspace grpc client",
-    ),
+    ("follow", "proto telemetry store consensus data-directory etcd-files keyspace grpc client"),
     ("gateway", "proto revision-model grpc"),
     (
         "api",
         "proto telemetry revision-model store watch lease auth network etcd-files keyspace follow member grpc",
     ),
     // Programs.
-    (
-        "proxy",
-        "proto telemetry revision-model network grpc gateway client",
-    ),
+    ("proxy", "proto telemetry revision-model network grpc gateway client"),
     (
         "server",
         "proto telemetry revision-model store watch lease raft-log consensus network options tokens data-directory \
@@ -153,10 +130,7 @@ const ALLOWED_ARROWS: &[(&str, &str)] = &[
     ("operator-api", ""),
     ("operator-core", "operator-api"),
     ("operator-resources", "operator-api"),
-    (
-        "operator",
-        "proto revision-model certificates operator-api operator-core operator-resources",
-    ),
+    ("operator", "proto revision-model certificates operator-api operator-core operator-resources"),
     // The benchmark measures the server from outside.
     ("bench", "proto"),
     ("mutations", ""),
@@ -183,11 +157,7 @@ fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
         .current_dir(root())
         .output()
         .expect("cargo runs");
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let metadata: serde_json::Value =
         serde_json::from_slice(&output.stdout).expect("cargo metadata prints JSON");
     metadata["packages"]
@@ -195,10 +165,7 @@ fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
         .expect("a list of packages")
         .iter()
         .map(|package| {
-            let name = package["name"]
-                .as_str()
-                .expect("packages have names")
-                .to_owned();
+            let name = package["name"].as_str().expect("packages have names").to_owned();
             let uses = package["dependencies"]
                 .as_array()
                 .expect("a list of dependencies")
@@ -231,18 +198,14 @@ fn arrows_between_crates_point_one_way() {
             }
         }
     }
-    assert_none(
-        &problems,
-        "ALLOWED_ARROWS in this file says which crate may use which:",
-    );
+    assert_none(&problems, "ALLOWED_ARROWS in this file says which crate may use which:");
 }
 
 #[test]
 fn modules_of_a_crate_form_no_circle() {
     let mut crates: BTreeMap<PathBuf, Vec<PathBuf>> = BTreeMap::new();
-    for path in ["server", "operator", "proto"]
-        .iter()
-        .flat_map(|folder| files_with_extension(folder, "rs"))
+    for path in
+        ["server", "operator", "proto"].iter().flat_map(|folder| files_with_extension(folder, "rs"))
     {
         let mut above = path.ancestors();
         if let Some(sources) = above.find(|folder| folder.ends_with("src")) {
@@ -304,18 +267,12 @@ fn pure_crates_have_no_clock_thread_socket_or_randomness() {
         }
         let folder = match name.strip_prefix("metastore-operator-") {
             Some(part) => format!("operator/crates/{part}/src"),
-            None => format!(
-                "server/crates/{}/src",
-                name.trim_start_matches("metastore-")
-            ),
+            None => format!("server/crates/{}/src", name.trim_start_matches("metastore-")),
         };
         for path in files_with_extension(&folder, "rs") {
             let text = read(&path);
             for (number, line) in production_lines(&path, &text) {
-                if let Some(found) = FORBIDDEN
-                    .iter()
-                    .find(|forbidden| line.contains(**forbidden))
-                {
+                if let Some(found) = FORBIDDEN.iter().find(|forbidden| line.contains(**forbidden)) {
                     problems.push(format!("{}:{number} has {found}", path.display()));
                 }
             }
@@ -499,10 +456,7 @@ fn every_crate_says_what_it_is() {
         .filter(|path| !read(path).starts_with("//! "))
         .map(|path| path.display().to_string())
         .collect();
-    assert_none(
-        &problems,
-        "the first line tells the reader where he is; it is missing in:",
-    );
+    assert_none(&problems, "the first line tells the reader where he is; it is missing in:");
 }
 
 #[test]
@@ -519,10 +473,7 @@ fn nothing_is_left_to_do_in_the_sources() {
         .collect();
     let mut problems = Vec::new();
     for path in files_with_extension("", "rs") {
-        if path
-            .components()
-            .any(|part| part.as_os_str() == "generated")
-        {
+        if path.components().any(|part| part.as_os_str() == "generated") {
             continue;
         }
         for (position, line) in read(&path).lines().enumerate() {
@@ -531,29 +482,20 @@ fn nothing_is_left_to_do_in_the_sources() {
             }
         }
     }
-    assert_none(
-        &problems,
-        "what is missing belongs into docs/limitations.md:",
-    );
+    assert_none(&problems, "what is missing belongs into docs/limitations.md:");
 }
 
 #[test]
 fn no_path_of_somebodys_machine_is_in_the_repository() {
-    let forbidden = [
-        format!("/{}/", "work"),
-        format!("/{}/", "root"),
-        format!("/{}/runner", "home"),
-    ];
+    let forbidden =
+        [format!("/{}/", "work"), format!("/{}/", "root"), format!("/{}/runner", "home")];
     let mut problems = Vec::new();
     for path in files_below("") {
         let Ok(text) = fs::read_to_string(root().join(&path)) else {
             continue;
         };
         for (position, line) in text.lines().enumerate() {
-            if forbidden
-                .iter()
-                .any(|forbidden| line.contains(forbidden.as_str()))
-            {
+            if forbidden.iter().any(|forbidden| line.contains(forbidden.as_str())) {
                 problems.push(format!("{}:{}", path.display(), position + 1));
             }
         }
@@ -567,11 +509,8 @@ fn shell_scripts_parse() {
     scripts.push(PathBuf::from(".ci/run"));
     let mut problems = Vec::new();
     for script in scripts {
-        let output = Command::new("bash")
-            .arg("-n")
-            .arg(root().join(&script))
-            .output()
-            .expect("bash runs");
+        let output =
+            Command::new("bash").arg("-n").arg(root().join(&script)).output().expect("bash runs");
         if !output.status.success() {
             problems.push(String::from_utf8_lossy(&output.stderr).into_owned());
         }
@@ -612,9 +551,7 @@ fn documents_that_sources_name_exist() {
     let mut problems = BTreeSet::new();
     for path in files_below("") {
         let is_source = path.extension().is_some_and(|extension| {
-            ["rs", "sh", "toml", "proto"]
-                .iter()
-                .any(|known| extension == *known)
+            ["rs", "sh", "toml", "proto"].iter().any(|known| extension == *known)
         });
         if !is_source || path.ends_with("tests/tidy.rs") {
             continue;
@@ -686,10 +623,7 @@ fn limitations_name_everything_that_an_option_lacks() {
         .filter(|(_, missing)| !page.contains(&missing.to_lowercase()))
         .map(|(name, missing)| format!("--{name}: {missing}"))
         .collect();
-    assert_none(
-        &problems,
-        "docs/limitations.md does not say that there is no",
-    );
+    assert_none(&problems, "docs/limitations.md does not say that there is no");
 }
 
 #[test]
@@ -775,23 +709,15 @@ fn check_page(path: &str, wanted: &str) {
 #[test]
 fn the_example_of_a_configuration_file_is_valid() {
     let path = root().join("examples/metastore.yml");
-    let arguments = [
-        "metastore".as_ref(),
-        "--config-file".as_ref(),
-        path.as_os_str(),
-    ]
-    .map(ToOwned::to_owned);
+    let arguments =
+        ["metastore".as_ref(), "--config-file".as_ref(), path.as_os_str()].map(ToOwned::to_owned);
     match config::Config::from_process(arguments, []) {
         Ok(config::Parsed::Start { config, notices }) => {
             assert!(
-                !notices
-                    .iter()
-                    .any(|notice| notice.message.contains("unknown key")),
+                !notices.iter().any(|notice| notice.message.contains("unknown key")),
                 "{notices:?}"
             );
-            config
-                .initial_cluster()
-                .expect("the member is part of its cluster");
+            config.initial_cluster().expect("the member is part of its cluster");
         }
         other => panic!("the example does not start a server: {other:?}"),
     }
@@ -809,17 +735,7 @@ fn the_dockerfile_makes_images_that_the_charts_can_start() {
         .filter(|line| !line.is_empty() && !line.starts_with('#'))
         .map(|line| line.split_once(' ').unwrap_or((line, "")))
         .collect();
-    let known = [
-        "FROM",
-        "RUN",
-        "ENV",
-        "WORKDIR",
-        "COPY",
-        "USER",
-        "ENTRYPOINT",
-        "EXPOSE",
-        "VOLUME",
-    ];
+    let known = ["FROM", "RUN", "ENV", "WORKDIR", "COPY", "USER", "ENTRYPOINT", "EXPOSE", "VOLUME"];
     let mut stages: Vec<(&str, Vec<(&str, &str)>)> = Vec::new();
     for (word, rest) in instructions {
         assert!(known.contains(&word), "{word} {rest}");
@@ -846,37 +762,19 @@ fn the_dockerfile_makes_images_that_the_charts_can_start() {
         .split("--package ")
         .skip(1)
         .filter_map(|rest| rest.split([' ', ';']).next())
-        .flat_map(|package| {
-            packages
-                .get(package)
-                .unwrap_or_else(|| panic!("no package {package}"))
-        })
+        .flat_map(|package| packages.get(package).unwrap_or_else(|| panic!("no package {package}")))
         .map(String::as_str)
         .collect();
-    let (_, list) = run
-        .split_once("for program in ")
-        .expect("the programs are copied out");
+    let (_, list) = run.split_once("for program in ").expect("the programs are copied out");
     let (list, _) = list.split_once(';').expect("a list ends");
-    for (stage, wanted, body) in [
-        ("operator", "metastore-operator", &stages[1].1),
-        ("server", "metastore", &stages[2].1),
-    ] {
+    for (stage, wanted, body) in
+        [("operator", "metastore-operator", &stages[1].1), ("server", "metastore", &stages[2].1)]
+    {
         let copied = list.split_whitespace().any(|program| program == wanted);
-        assert!(
-            copied && built.contains(wanted),
-            "{stage}: {wanted} is not built"
-        );
-        let of = |word: &str| {
-            body.iter()
-                .find(|(own, _)| *own == word)
-                .map(|(_, rest)| *rest)
-        };
+        assert!(copied && built.contains(wanted), "{stage}: {wanted} is not built");
+        let of = |word: &str| body.iter().find(|(own, _)| *own == word).map(|(_, rest)| *rest);
         assert_eq!(of("COPY"), Some("--from=build /programs/ /usr/local/bin/"));
-        assert_eq!(
-            of("USER"),
-            Some("65532:65532"),
-            "as `nonroot` of the base, and as our Pods"
-        );
+        assert_eq!(of("USER"), Some("65532:65532"), "as `nonroot` of the base, and as our Pods");
         let start = format!("[\"/usr/local/bin/{wanted}\"]");
         assert_eq!(of("ENTRYPOINT"), Some(start.as_str()));
     }

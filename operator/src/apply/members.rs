@@ -27,10 +27,7 @@ impl Applier<'_> {
         let token = || anyhow::Ok(self.identity()?.token.clone());
         Ok(match start {
             Start::Form => MemberStart::Form { token: token()? },
-            Start::Join(members) => MemberStart::Join {
-                token: token()?,
-                members: members.clone(),
-            },
+            Start::Join(members) => MemberStart::Join { token: token()?, members: members.clone() },
             // Needs no identity: a cluster that has lost it starts its members so.
             Start::Run => MemberStart::Run,
         })
@@ -45,11 +42,7 @@ impl Applier<'_> {
         };
         // The configuration first: nothing may start before it is known what it may do. A member that only
         // runs keeps the volume that it has.
-        apply(
-            client,
-            &config_map(self.cluster, name, &self.member_start(start)?),
-        )
-        .await?;
+        apply(client, &config_map(self.cluster, name, &self.member_start(start)?)).await?;
         if *start != Start::Run {
             apply(client, &claim(self.cluster, name)).await?;
         }
@@ -65,11 +58,8 @@ impl Applier<'_> {
         start: &Start,
         member_id: Option<u64>,
     ) -> anyhow::Result<()> {
-        apply(
-            &self.context.client,
-            &config_map(self.cluster, name, &self.member_start(start)?),
-        )
-        .await?;
+        apply(&self.context.client, &config_map(self.cluster, name, &self.member_start(start)?))
+            .await?;
         let phase = match start {
             Start::Form => MemberPhase::Forming,
             Start::Join(_) => MemberPhase::Joining,
@@ -96,28 +86,19 @@ impl Applier<'_> {
         let member = self.member(name).ok_or_else(|| anyhow!("{name} is gone"))?;
         let (start, restore) = match member.phase {
             MemberPhase::Forming => (self.member_start(&Start::Form)?, self.seen.restore.as_ref()),
-            MemberPhase::Joining => (
-                self.member_start(&Start::Join(member.join_list.clone()))?,
-                None,
-            ),
+            MemberPhase::Joining => {
+                (self.member_start(&Start::Join(member.join_list.clone()))?, None)
+            }
             MemberPhase::Running => (MemberStart::Run, None),
             MemberPhase::Recovering => (MemberStart::ForceNewCluster, None),
         };
         let client = &self.context.client;
         apply(client, &config_map(self.cluster, name, &start)).await?;
-        let is_unmarked = member
-            .claim
-            .as_ref()
-            .is_some_and(|claim| !claim.requires_peer_tls);
+        let is_unmarked = member.claim.as_ref().is_some_and(|claim| !claim.requires_peer_tls);
         if is_unmarked && self.cluster.spec.tls.peer.mode == TlsMode::Required {
             let change =
                 json!({"metadata": {"annotations": {(names::PEER_TLS_ANNOTATION): "true"}}});
-            merge(
-                &self.api::<PersistentVolumeClaim>(),
-                &names::claim(name),
-                &change,
-            )
-            .await?;
+            merge(&self.api::<PersistentVolumeClaim>(), &names::claim(name), &change).await?;
         }
         let replicas = member.wanted_replicas;
         let set = stateful_set(self.cluster, name, member.phase.as_str(), replicas, restore)
@@ -131,13 +112,8 @@ impl Applier<'_> {
         let phase = MemberPhase::Recovering.as_str();
         // First: with this configuration each of its starts makes it go on alone, so the configuration must never
         // be there without the phase, which leads to its end.
-        self.annotate(name, json!({(names::PHASE_ANNOTATION): phase}))
-            .await?;
-        apply(
-            client,
-            &config_map(self.cluster, name, &MemberStart::ForceNewCluster),
-        )
-        .await?;
+        self.annotate(name, json!({(names::PHASE_ANNOTATION): phase})).await?;
+        apply(client, &config_map(self.cluster, name, &MemberStart::ForceNewCluster)).await?;
         let mut set = stateful_set(self.cluster, name, phase, 1, None).map_err(|m| anyhow!(m))?;
         // Unlike the wanted template, so that the member restarts now, and once more without force.
         set_template_hash(&mut set, FORCED_TEMPLATE_HASH);
@@ -180,11 +156,7 @@ impl Applier<'_> {
     ) -> anyhow::Result<()> {
         // The claim first: after a crash the StatefulSet still says that something is left to do.
         self.retire_claim(name, deletes_claim).await?;
-        ignore_missing(
-            self.api::<ConfigMap>()
-                .delete(name, &DeleteParams::default())
-                .await,
-        )?;
+        ignore_missing(self.api::<ConfigMap>().delete(name, &DeleteParams::default()).await)?;
         let parameters = DeleteParams {
             propagation_policy: Some(PropagationPolicy::Background),
             ..DeleteParams::default()
@@ -214,12 +186,7 @@ impl Applier<'_> {
             QuantityText::of_bytes(bytes).0
         };
         let change = json!({"spec": {"resources": {"requests": {"storage": size}}}});
-        merge(
-            &self.api::<PersistentVolumeClaim>(),
-            &names::claim(name),
-            &change,
-        )
-        .await?;
+        merge(&self.api::<PersistentVolumeClaim>(), &names::claim(name), &change).await?;
         Ok(())
     }
 }

@@ -40,9 +40,7 @@ async fn compare_hashes(clients: BTreeMap<String, MemberClient>, revision: i64) 
         false => JobPhase::Failed,
     };
     let text = hashes.iter();
-    let text: Vec<_> = text
-        .map(|(name, hash)| format!("{name} {:08x}", hash.hash))
-        .collect();
+    let text: Vec<_> = text.map(|(name, hash)| format!("{name} {:08x}", hash.hash)).collect();
     let result = format!("at revision {revision}: {}", text.join(", "));
     Ok((phase, result))
 }
@@ -60,9 +58,7 @@ impl Applier<'_> {
         status.result = None;
         status
             .started_at
-            .get_or_insert(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(
-                self.now,
-            ));
+            .get_or_insert(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(self.now));
         match step {
             // The leader of that moment: an operator that is killed after the change must not make another one.
             TaskStep::Begin if task.spec.move_leader.is_some() => {
@@ -106,16 +102,12 @@ impl Applier<'_> {
             }
             TaskStep::TakeConnections(service) => {
                 let led = connections::take(&self.context.client, self.cluster, service);
-                let result = led
-                    .await?
-                    .map(|()| format!("new connections to {service} come here"));
+                let result = led.await?.map(|()| format!("new connections to {service} come here"));
                 self.finish_with(&mut status, result);
             }
             TaskStep::ReturnConnections(service) => {
                 let led = connections::give_back(&self.context.client, self.cluster, service);
-                let result = led
-                    .await?
-                    .map(|()| format!("{service} leads to where it led before"));
+                let result = led.await?.map(|()| format!("{service} leads to where it led before"));
                 self.finish_with(&mut status, result);
             }
             TaskStep::TakeOver => {
@@ -163,10 +155,7 @@ impl Applier<'_> {
 
     fn restore_source(&self) -> anyhow::Result<&RestoreSource> {
         let restore = self.seen.observation.restore.as_ref();
-        let source = restore
-            .ok_or_else(|| anyhow!("the task is gone"))?
-            .source
-            .as_ref();
+        let source = restore.ok_or_else(|| anyhow!("the task is gone"))?.source.as_ref();
         source.map_err(|message| anyhow!("{message}"))
     }
 
@@ -225,9 +214,7 @@ impl Applier<'_> {
 
     fn finish(&self, status: &mut TaskStatus, phase: JobPhase, result: String) {
         status.phase = phase;
-        status.finished_at = Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(
-            self.now,
-        ));
+        status.finished_at = Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(self.now));
         status.conditions = vec![metastore_operator_core::condition(
             conditions::COMPLETE,
             Some(phase == JobPhase::Succeeded),

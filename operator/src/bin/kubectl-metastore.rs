@@ -74,11 +74,7 @@ enum Verb {
         /// The backup.
         backup: String,
         /// Name of the new cluster.
-        #[arg(
-            long,
-            required_unless_present = "in_place",
-            conflicts_with = "in_place"
-        )]
+        #[arg(long, required_unless_present = "in_place", conflicts_with = "in_place")]
         to: Option<String>,
         /// Keep the name, Service and password of the old cluster. Its later writes are lost. Shows the progress.
         #[arg(long)]
@@ -184,9 +180,7 @@ enum Verb {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let outcome = match runtime {
         Ok(runtime) => runtime.block_on(run(arguments)),
         Err(error) => Err(error.into()),
@@ -202,104 +196,50 @@ fn main() -> ExitCode {
 
 async fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
     let client = Client::try_default().await?;
-    let namespace = arguments
-        .namespace
-        .unwrap_or_else(|| client.default_namespace().to_owned());
+    let namespace = arguments.namespace.unwrap_or_else(|| client.default_namespace().to_owned());
     let plugin = Plugin { client, namespace };
     match arguments.verb {
         Verb::Status { cluster } => plugin.status(cluster.as_deref()).await?,
-        Verb::Plan {
-            cluster,
-            spec,
-            operator_namespace,
-            local,
-        } => {
-            return plugin
-                .plan(&cluster, spec.as_deref(), operator_namespace, local)
-                .await;
+        Verb::Plan { cluster, spec, operator_namespace, local } => {
+            return plugin.plan(&cluster, spec.as_deref(), operator_namespace, local).await;
         }
-        Verb::Backup {
-            cluster,
-            claim,
-            wait,
-        } => plugin.backup(&cluster, &claim, wait).await?,
-        Verb::Restore {
-            backup,
-            to: Some(to),
-            wait,
-            ..
-        } => plugin.restore(&backup, &to, wait).await?,
-        Verb::Restore {
-            backup,
-            accept_data_loss,
-            no_safety_backup,
-            ..
-        } => {
-            plugin
-                .restore_in_place(&backup, accept_data_loss, !no_safety_backup)
-                .await?;
+        Verb::Backup { cluster, claim, wait } => plugin.backup(&cluster, &claim, wait).await?,
+        Verb::Restore { backup, to: Some(to), wait, .. } => {
+            plugin.restore(&backup, &to, wait).await?
+        }
+        Verb::Restore { backup, accept_data_loss, no_safety_backup, .. } => {
+            plugin.restore_in_place(&backup, accept_data_loss, !no_safety_backup).await?;
         }
         Verb::Ui { cluster } => plugin.ui(&cluster).await?,
-        Verb::Shell {
-            cluster,
-            user,
-            command,
-        } => return plugin.shell(&cluster, user.as_deref(), &command).await,
+        Verb::Shell { cluster, user, command } => {
+            return plugin.shell(&cluster, user.as_deref(), &command).await;
+        }
         Verb::Restart { cluster, wait } => plugin.restart(&cluster, wait).await?,
         Verb::Defrag { cluster, wait } => {
-            let task = TaskSpec {
-                defrag: Some(DefragTask {}),
-                ..task(&cluster)
-            };
+            let task = TaskSpec { defrag: Some(DefragTask {}), ..task(&cluster) };
             plugin.ask("defrag", task, wait).await?;
         }
-        Verb::Compact {
-            cluster,
-            revision,
-            wait,
-        } => {
-            let task = TaskSpec {
-                compact: Some(CompactTask { revision }),
-                ..task(&cluster)
-            };
+        Verb::Compact { cluster, revision, wait } => {
+            let task = TaskSpec { compact: Some(CompactTask { revision }), ..task(&cluster) };
             plugin.ask("compact", task, wait).await?;
         }
         Verb::MoveLeader { cluster, to, wait } => {
-            let task = TaskSpec {
-                move_leader: Some(MoveLeaderTask { to }),
-                ..task(&cluster)
-            };
+            let task = TaskSpec { move_leader: Some(MoveLeaderTask { to }), ..task(&cluster) };
             plugin.ask("move-leader", task, wait).await?;
         }
-        Verb::Replace {
-            cluster,
-            member,
-            wait,
-        } => {
-            let task = TaskSpec {
-                replace_member: Some(ReplaceMemberTask { member }),
-                ..task(&cluster)
-            };
+        Verb::Replace { cluster, member, wait } => {
+            let task =
+                TaskSpec { replace_member: Some(ReplaceMemberTask { member }), ..task(&cluster) };
             plugin.ask("replace", task, wait).await?;
         }
         Verb::Verify { cluster, wait } => {
-            let task = TaskSpec {
-                verify_consistency: Some(VerifyConsistencyTask {}),
-                ..task(&cluster)
-            };
+            let task =
+                TaskSpec { verify_consistency: Some(VerifyConsistencyTask {}), ..task(&cluster) };
             plugin.ask("verify", task, wait).await?;
         }
-        Verb::Recover {
-            cluster,
-            survivor,
-            accept_data_loss,
-            wait,
-        } => {
+        Verb::Recover { cluster, survivor, accept_data_loss, wait } => {
             let task = TaskSpec {
-                recover_quorum: Some(RecoverQuorumTask {
-                    accept_data_loss,
-                    survivor,
-                }),
+                recover_quorum: Some(RecoverQuorumTask { accept_data_loss, survivor }),
                 ..task(&cluster)
             };
             plugin.ask("recover", task, wait).await?;
@@ -310,9 +250,7 @@ async fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
 
 fn task(cluster: &str) -> TaskSpec {
     TaskSpec {
-        cluster_ref: LocalReference {
-            name: cluster.to_owned(),
-        },
+        cluster_ref: LocalReference { name: cluster.to_owned() },
         ttl_seconds_after_finished: 86400,
         ..TaskSpec::default()
     }
@@ -400,14 +338,9 @@ impl Plugin {
 
     async fn backup(&self, cluster: &str, claim: &str, wait: bool) -> anyhow::Result<()> {
         let spec = BackupSpec {
-            cluster_ref: LocalReference {
-                name: cluster.to_owned(),
-            },
+            cluster_ref: LocalReference { name: cluster.to_owned() },
             store: BackupStore {
-                pvc: Some(PvcStore {
-                    claim_name: claim.to_owned(),
-                    prefix: String::new(),
-                }),
+                pvc: Some(PvcStore { claim_name: claim.to_owned(), prefix: String::new() }),
                 ..BackupStore::default()
             },
             verify: true,
@@ -416,10 +349,7 @@ impl Plugin {
         object.metadata.name = None;
         object.metadata.generate_name = Some(format!("{cluster}-"));
         let api = self.backups();
-        let name = api
-            .create(&PostParams::default(), &object)
-            .await?
-            .name_any();
+        let name = api.create(&PostParams::default(), &object).await?.name_any();
         println!("metastorebackup/{name} created");
         if !wait {
             return Ok(());
@@ -445,25 +375,15 @@ impl Plugin {
         let found = self.backups().get_opt(backup).await?;
         let found =
             found.ok_or_else(|| anyhow!("there is no MetaStoreBackup {namespace}/{backup}"))?;
-        let source = self
-            .clusters()
-            .get_opt(&found.spec.cluster_ref.name)
-            .await?;
+        let source = self.clusters().get_opt(&found.spec.cluster_ref.name).await?;
         // The newest spec may be one with which no member starts. The operator has the last good one.
         let maps: Api<ConfigMap> = Api::namespaced(self.client.clone(), namespace);
-        let notes = maps
-            .get_opt(&names::identity(&found.spec.cluster_ref.name))
-            .await?;
+        let notes = maps.get_opt(&names::identity(&found.spec.cluster_ref.name)).await?;
         let good = notes.and_then(|notes| notes.data?.remove("goodSpec"));
         let good = good.and_then(|text| serde_json::from_str(&text).ok());
-        let spec: ClusterSpec = good
-            .or(source.map(|source| source.spec))
-            .unwrap_or_default();
+        let spec: ClusterSpec = good.or(source.map(|source| source.spec)).unwrap_or_default();
         let object = MetaStoreCluster::new(to, spec.restored_from(backup));
-        let made = self
-            .clusters()
-            .create(&PostParams::default(), &object)
-            .await?;
+        let made = self.clusters().create(&PostParams::default(), &object).await?;
         println!("metastorecluster/{to} created");
         match wait {
             true => self.wait_until_followed(&made).await,
@@ -478,14 +398,9 @@ impl Plugin {
         let change =
             json!({"spec": {"pods": {"annotations": {(names::RESTARTED_ANNOTATION): now}}}});
         // Tools that compare objects with files leave the fields of other managers alone.
-        let parameters = PatchParams {
-            field_manager: Some(FIELD_MANAGER.to_owned()),
-            ..PatchParams::default()
-        };
-        let changed = self
-            .clusters()
-            .patch(name, &parameters, &Patch::Merge(&change))
-            .await?;
+        let parameters =
+            PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
+        let changed = self.clusters().patch(name, &parameters, &Patch::Merge(&change)).await?;
         println!("metastorecluster/{name} restarts");
         match wait {
             true => self.wait_until_followed(&changed).await,
@@ -544,8 +459,7 @@ impl Plugin {
                     "{name} goes back to revision {} of {}. Later writes are lost.\nType the id of the cluster, {id}, \
                      to continue:",
                     made.revision.unwrap_or(0),
-                    made.finished_at
-                        .map_or_else(String::new, |time| time.0.to_string()),
+                    made.finished_at.map_or_else(String::new, |time| time.0.to_string()),
                 );
                 let mut line = String::new();
                 std::io::stdin().read_line(&mut line)?;
@@ -558,9 +472,7 @@ impl Plugin {
         let spec = TaskSpec {
             restore_in_place: Some(RestoreInPlaceTask {
                 accept_data_loss,
-                backup_ref: Some(LocalReference {
-                    name: backup.to_owned(),
-                }),
+                backup_ref: Some(LocalReference { name: backup.to_owned() }),
                 source: None,
                 safety_backup,
             }),
@@ -627,11 +539,7 @@ impl Plugin {
         if is_encrypted {
             let secret = client_secret(&cluster.spec, name);
             let secret = self.secret(&secret).await?;
-            for (key, option) in [
-                ("ca.crt", "CACERT"),
-                ("tls.crt", "CERT"),
-                ("tls.key", "KEY"),
-            ] {
+            for (key, option) in [("ca.crt", "CACERT"), ("tls.crt", "CERT"), ("tls.key", "KEY")] {
                 let file = folder.write(key, &secret_value(&secret, key)?)?;
                 options.push((option, file.display().to_string()));
             }
@@ -654,10 +562,7 @@ impl Plugin {
         }
         let forward = Forward::start(&self.namespace, name)?;
         let scheme = if is_encrypted { "https" } else { "http" };
-        options.push((
-            "ENDPOINTS",
-            format!("{scheme}://localhost:{}", forward.port),
-        ));
+        options.push(("ENDPOINTS", format!("{scheme}://localhost:{}", forward.port)));
         let shell = std::env::var("SHELL").unwrap_or_else(|_| "/bin/sh".into());
         let (program, arguments) = match command.split_first() {
             Some((program, arguments)) => (program.as_str(), arguments),
@@ -674,9 +579,7 @@ impl Plugin {
         for (option, value) in &options {
             child.env(format!("ETCDCTL_{option}"), value);
         }
-        let status = child
-            .status()
-            .with_context(|| format!("{program} cannot be started"))?;
+        let status = child.status().with_context(|| format!("{program} cannot be started"))?;
         Ok(code_of(status))
     }
 
@@ -696,11 +599,7 @@ impl Plugin {
         // Without a desktop the address is enough.
         let quiet = || Stdio::null();
         let mut opener = Command::new(opener);
-        let _ = opener
-            .arg(&address)
-            .stdout(quiet())
-            .stderr(quiet())
-            .status();
+        let _ = opener.arg(&address).stdout(quiet()).stderr(quiet()).status();
         tokio::signal::ctrl_c().await?;
         Ok(())
     }
@@ -731,10 +630,7 @@ fn said(status: &TaskStatus) -> anyhow::Result<()> {
 /// The Secret with a certificate for clients.
 fn client_secret(spec: &ClusterSpec, name: &str) -> String {
     let secrets = spec.tls.issuer.as_ref().and_then(|i| i.secrets.as_ref());
-    secrets.map_or_else(
-        || names::client_secret(name),
-        |secrets| secrets.client.clone(),
-    )
+    secrets.map_or_else(|| names::client_secret(name), |secrets| secrets.client.clone())
 }
 
 fn secret_value(secret: &Secret, key: &str) -> anyhow::Result<Vec<u8>> {

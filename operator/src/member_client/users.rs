@@ -112,11 +112,7 @@ fn permission((key, range_end): KeyRange, access: Access) -> Permission {
         Access::Write => Type::Write,
         Access::ReadWrite => Type::Readwrite,
     };
-    Permission {
-        perm_type: kind.into(),
-        key: key.into(),
-        range_end: range_end.into(),
-    }
+    Permission { perm_type: kind.into(), key: key.into(), range_end: range_end.into() }
 }
 
 fn read_permission(permission: Permission) -> (KeyRange, Access) {

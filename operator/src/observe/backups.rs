@@ -107,12 +107,8 @@ pub(crate) async fn seed_restore(
     let Some(restore) = &cluster.spec.bootstrap.restore else {
         return Ok(None);
     };
-    let source = artifact(
-        context,
-        cluster.namespace,
-        restore.backup_ref.as_ref(),
-        restore.source.as_ref(),
-    );
+    let source =
+        artifact(context, cluster.namespace, restore.backup_ref.as_ref(), restore.source.as_ref());
     Ok(Some(source.await?.map(|source| SeedRestore {
         source,
         bump_revision: restore.bump_revision,
@@ -139,10 +135,7 @@ pub(crate) async fn artifact(
     };
     let status = backup.status.unwrap_or_default();
     Ok(match status.artifact {
-        Some(artifact) => Ok(RestoreSource {
-            store: backup.spec.store,
-            artifact,
-        }),
+        Some(artifact) => Ok(RestoreSource { store: backup.spec.store, artifact }),
         None => Err(format!("the backup {name} is not complete")),
     })
 }

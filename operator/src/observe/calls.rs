@@ -36,11 +36,7 @@ pub(crate) fn clients_of(
                 .map_or(cluster.client_scheme() == "https", |file| {
                     file.contains("listen-client-urls: \"https")
                 });
-            let (scheme, tls) = if is_encrypted {
-                ("https", tls)
-            } else {
-                ("http", None)
-            };
+            let (scheme, tls) = if is_encrypted { ("https", tls) } else { ("http", None) };
             let url = format!("{scheme}://{address}:{}", context.client_port);
             let client = MemberClient::new(&url, &cluster.host(&member.name), tls).ok()?;
             Some((member.name.clone(), client))
@@ -55,12 +51,7 @@ pub(crate) async fn log_in(
     passwords: &Passwords,
     clients: &mut BTreeMap<String, MemberClient>,
 ) -> (Option<bool>, Login) {
-    let Passwords {
-        operator,
-        wanted,
-        given,
-        root_secret_version: _,
-    } = passwords;
+    let Passwords { operator, wanted, given, root_secret_version: _ } = passwords;
     // Without any password the answer still says whether authentication is on.
     let is_unknown = operator.is_none() && wanted.is_none();
     let none = (is_unknown && cluster.spec.auth.enabled).then(String::new);
@@ -121,10 +112,7 @@ pub(crate) async fn probe(
 pub(crate) async fn ask_cluster(
     members: &[MemberObservation],
     clients: &BTreeMap<String, MemberClient>,
-) -> (
-    Option<Vec<metastore_operator_core::ListedMember>>,
-    Vec<metastore_operator_core::Alarm>,
-) {
+) -> (Option<Vec<metastore_operator_core::ListedMember>>, Vec<metastore_operator_core::Alarm>) {
     // Voters first: a learner refuses such questions.
     let mut askable: Vec<_> = members
         .iter()
@@ -153,10 +141,5 @@ pub(crate) async fn follow_status(
     if cluster.spec.bootstrap.follow.is_none() && !answer.follows {
         return None;
     }
-    clients
-        .get(&leader.name)?
-        .follow_status()
-        .await
-        .ok()
-        .flatten()
+    clients.get(&leader.name)?.follow_status().await.ok().flatten()
 }

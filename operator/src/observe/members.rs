@@ -38,11 +38,7 @@ pub(crate) fn member(
         _ => Vec::new(),
     };
     MemberObservation {
-        wanted_replicas: set
-            .spec
-            .as_ref()
-            .and_then(|spec| spec.replicas)
-            .unwrap_or(1),
+        wanted_replicas: set.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(1),
         template_hash: annotation(names::TEMPLATE_HASH_ANNOTATION).unwrap_or_default(),
         phase,
         recorded_id: annotation(names::MEMBER_ID_ANNOTATION)
@@ -51,10 +47,7 @@ pub(crate) fn member(
         // Kubernetes is about to delete what an earlier object of this name has left.
         is_deleting: set.metadata.deletion_timestamp.is_some()
             || (!set.owner_references().is_empty()
-                && !set
-                    .owner_references()
-                    .iter()
-                    .any(|owner| owner.uid == cluster.uid)),
+                && !set.owner_references().iter().any(|owner| owner.uid == cluster.uid)),
         join_list,
         lacks_config: false,
         refusal: None,
@@ -122,13 +115,9 @@ pub(crate) async fn ask_for_causes(
 
 pub(crate) fn pod(pod: &Pod) -> PodObservation {
     let status = pod.status.as_ref();
-    let is_ready = status
-        .and_then(|status| status.conditions.as_ref())
-        .is_some_and(|conditions| {
-            conditions
-                .iter()
-                .any(|condition| condition.type_ == "Ready" && condition.status == "True")
-        });
+    let is_ready = status.and_then(|status| status.conditions.as_ref()).is_some_and(|conditions| {
+        conditions.iter().any(|condition| condition.type_ == "Ready" && condition.status == "True")
+    });
     PodObservation {
         is_ready,
         is_terminating: pod.metadata.deletion_timestamp.is_some(),
@@ -178,17 +167,11 @@ fn unattended_since(pod: &Pod) -> Option<Timestamp> {
         .flat_map(|status| status.conditions.iter().flatten())
         .find(|condition| condition.type_ == "PodScheduled" && condition.status == "True")
         .and_then(|condition| condition.last_transition_time.clone());
-    scheduled
-        .or_else(|| pod.creation_timestamp())
-        .map(|time| time.0)
+    scheduled.or_else(|| pod.creation_timestamp()).map(|time| time.0)
 }
 
 /// The tag of an image; nothing with a digest. A colon before the last slash is that of a port.
 pub fn tag_of(image: &str) -> Option<&str> {
-    let (_, tag) = image
-        .rsplit_once('/')
-        .unwrap_or(("", image))
-        .1
-        .split_once(':')?;
+    let (_, tag) = image.rsplit_once('/').unwrap_or(("", image)).1.split_once(':')?;
     (!tag.contains('@') && !image.contains('@')).then_some(tag)
 }

@@ -14,10 +14,8 @@ pub(crate) fn wanted_objects(
     cluster: &Cluster<'_>,
     seen: &Observation,
 ) -> Vec<serde_json::Value> {
-    let voters = seen
-        .list
-        .as_ref()
-        .map_or(usize::try_from(seen.previous.voters).unwrap_or(0), |list| {
+    let voters =
+        seen.list.as_ref().map_or(usize::try_from(seen.previous.voters).unwrap_or(0), |list| {
             list.iter().filter(|member| !member.is_learner).count()
         });
     let may_serve = seen.may_serve_clients(cluster.spec);
@@ -47,12 +45,8 @@ pub(crate) async fn stale_objects(
     seen: &Observation,
     passwords: &Passwords,
 ) -> kube::Result<(Vec<String>, Vec<String>)> {
-    let mut stale: Vec<_> = seen
-        .certificates
-        .due
-        .iter()
-        .map(|name| format!("Secret/{name}"))
-        .collect();
+    let mut stale: Vec<_> =
+        seen.certificates.due.iter().map(|name| format!("Secret/{name}")).collect();
     for (name, _, _) in wanted_passwords(cluster, seen, passwords) {
         stale.push(format!("Secret/{name}"));
     }

@@ -25,16 +25,12 @@ pub(crate) struct Passwords {
 impl Passwords {
     pub(crate) async fn read(context: &Context, cluster: &Cluster<'_>) -> kube::Result<Self> {
         let secrets: Api<Secret> = Api::namespaced(context.client.clone(), cluster.namespace);
-        let own = secrets
-            .get_opt(&names::operator_secret(cluster.name))
-            .await?;
+        let own = secrets.get_opt(&names::operator_secret(cluster.name)).await?;
         let root = secrets.get_opt(&cluster.root_secret()).await?;
         Ok(Self {
             operator: own.as_ref().and_then(|secret| text_in(secret, "password")),
             wanted: root.as_ref().and_then(|secret| text_in(secret, "password")),
-            given: own
-                .as_ref()
-                .and_then(|secret| text_in(secret, names::ROOT_PASSWORD_KEY)),
+            given: own.as_ref().and_then(|secret| text_in(secret, names::ROOT_PASSWORD_KEY)),
             root_secret_version: root
                 .and_then(|secret| secret.metadata.resource_version)
                 .unwrap_or_default(),

@@ -24,20 +24,11 @@ pub(crate) async fn observe(
         .into_iter()
         .filter(|task| task.spec.cluster_ref.name == cluster.name)
         .filter(|task| {
-            let phase = task
-                .status
-                .as_ref()
-                .map(|status| status.phase)
-                .unwrap_or_default();
+            let phase = task.status.as_ref().map(|status| status.phase).unwrap_or_default();
             matches!(phase, JobPhase::Pending | JobPhase::Running)
         })
         .collect();
-    tasks.sort_by_key(|task| {
-        (
-            task.creation_timestamp().map(|time| time.0),
-            task.name_any(),
-        )
-    });
+    tasks.sort_by_key(|task| (task.creation_timestamp().map(|time| time.0), task.name_any()));
     Ok(tasks
         .into_iter()
         .map(|task| TaskObservation {
@@ -67,38 +58,21 @@ pub(crate) async fn observe_restore(
     tasks: &[TaskObservation],
 ) -> kube::Result<Option<RestoreObservation>> {
     let begun = identity.and_then(|identity| identity.restore.as_ref());
-    let mut tasks = tasks
-        .iter()
-        .filter(|task| begun.is_none_or(|record| record.task != task.name));
+    let mut tasks = tasks.iter().filter(|task| begun.is_none_or(|record| record.task != task.name));
     let found = tasks.find_map(|task| Some((task, task.spec.restore_in_place.as_ref()?)));
     let Some((task, wanted)) = found else {
         return Ok(None);
     };
-    let source = artifact(
-        context,
-        cluster.namespace,
-        wanted.backup_ref.as_ref(),
-        wanted.source.as_ref(),
-    );
+    let source =
+        artifact(context, cluster.namespace, wanted.backup_ref.as_ref(), wanted.source.as_ref());
     let backups: Api<MetaStoreBackup> = Api::namespaced(context.client.clone(), cluster.namespace);
-    let safety = backups
-        .get_opt(&safety_backup(cluster.name, &task.uid))
-        .await?;
+    let safety = backups.get_opt(&safety_backup(cluster.name, &task.uid)).await?;
     let job = trial_job(cluster.name, &task.uid);
     let client = &context.client;
     let mut noted = task.status.conditions.iter();
     let trial = match noted.any(|condition| condition.type_ == conditions::VERIFIED) {
         true => JobState::Succeeded(JobReport::Verify(Default::default())),
-        false => {
-            job_state(
-                client,
-                cluster.namespace,
-                &job,
-                &task.uid,
-                JobPurpose::Verify,
-            )
-            .await?
-        }
+        false => job_state(client, cluster.namespace, &job, &task.uid, JobPurpose::Verify).await?,
     };
     let claim = claim(cluster, &format!("{}-new", cluster.name));
     Ok(Some(RestoreObservation {

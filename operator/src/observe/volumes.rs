@@ -20,14 +20,9 @@ pub(crate) fn claim(claim: &PersistentVolumeClaim) -> ClaimObservation {
         .spec
         .as_ref()
         .and_then(|spec| spec.resources.as_ref()?.requests.as_ref()?.get("storage"));
-    let capacity = claim
-        .status
-        .as_ref()
-        .and_then(|status| status.capacity.as_ref()?.get("storage"));
-    let phase = claim
-        .status
-        .as_ref()
-        .and_then(|status| status.phase.as_deref());
+    let capacity =
+        claim.status.as_ref().and_then(|status| status.capacity.as_ref()?.get("storage"));
+    let phase = claim.status.as_ref().and_then(|status| status.phase.as_deref());
     ClaimObservation {
         requested_bytes: requested.and_then(|q| quantity_units(&q.0)).unwrap_or(0),
         capacity_bytes: capacity.and_then(|q| quantity_units(&q.0)).unwrap_or(0),
@@ -37,10 +32,7 @@ pub(crate) fn claim(claim: &PersistentVolumeClaim) -> ClaimObservation {
             .and_then(|status| status.conditions.as_ref())
             .and_then(|all| all.iter().find(|c| c.status == "True")?.message.clone())
             .filter(|message| !message.is_empty()),
-        storage_class: claim
-            .spec
-            .as_ref()
-            .and_then(|spec| spec.storage_class_name.clone()),
+        storage_class: claim.spec.as_ref().and_then(|spec| spec.storage_class_name.clone()),
         requires_peer_tls: claim.annotations().contains_key(names::PEER_TLS_ANNOTATION),
         is_lost: phase == Some("Lost"),
         is_deleting: claim.metadata.deletion_timestamp.is_some(),

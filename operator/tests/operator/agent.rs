@@ -44,16 +44,9 @@ async fn member(ends: bool) -> MemberClient {
 
 #[test]
 fn hashes_are_compared_only_at_the_same_compaction() {
-    let report = BackupReport {
-        revision: 9,
-        compact_revision: Some(3),
-        ..BackupReport::default()
-    };
+    let report = BackupReport { revision: 9, compact_revision: Some(3), ..BackupReport::default() };
     let outcome = |hash, compact_revision| {
-        let found = HashKv {
-            hash,
-            compact_revision,
-        };
+        let found = HashKv { hash, compact_revision };
         compare(&report, 7, &found).map_err(|error| error.to_string())
     };
     assert!(outcome(7, 3).unwrap().contains("is that of the live data"));
@@ -71,8 +64,6 @@ async fn half_a_snapshot_is_none() {
     assert!(outcome.is_err(), "{outcome:?}");
 
     let client = member(false).await;
-    let error = download_snapshot(&client, &file, SHORT_SILENCE)
-        .await
-        .unwrap_err();
+    let error = download_snapshot(&client, &file, SHORT_SILENCE).await.unwrap_err();
     assert!(error.to_string().contains("has sent nothing"), "{error:#}");
 }

@@ -19,21 +19,14 @@ fn an_artifact_is_read_as_it_was_written() {
     let key = Some(key.as_str());
     for name in ["a.db", "a.db.zst", "a.db.age", "a.db.zst.age"] {
         let written = write_artifact(data.as_slice(), name, key, Vec::new()).unwrap();
-        assert_eq!(
-            written.len() < data.len() / 2,
-            name.contains(".zst"),
-            "{name}"
-        );
+        assert_eq!(written.len() < data.len() / 2, name.contains(".zst"), "{name}");
         let mut found = Vec::new();
         read_artifact(written.as_slice(), name, key, &mut found).unwrap();
         assert!(found == data, "{name}");
         // Half of one is none.
         if name != "a.db" {
             let half = &written[..written.len() / 2];
-            assert!(
-                read_artifact(half, name, key, &mut io::sink()).is_err(),
-                "{name}"
-            );
+            assert!(read_artifact(half, name, key, &mut io::sink()).is_err(), "{name}");
         }
     }
 }
@@ -43,15 +36,7 @@ fn without_the_key_nothing_is_written_or_read() {
     assert!(write_artifact(&b"x"[..], "a.db.age", None, Vec::new()).is_err());
     let written = write_artifact(&b"x"[..], "a.db.age", Some(&key()), Vec::new()).unwrap();
     let other = key();
-    assert!(
-        read_artifact(
-            written.as_slice(),
-            "a.db.age",
-            Some(&other),
-            &mut io::sink()
-        )
-        .is_err()
-    );
+    assert!(read_artifact(written.as_slice(), "a.db.age", Some(&other), &mut io::sink()).is_err());
     assert!(read_artifact(written.as_slice(), "a.db.age", None, &mut io::sink()).is_err());
     assert!(write_artifact(&b"x"[..], "a.db.age", Some("no key"), Vec::new()).is_err());
 }

@@ -15,10 +15,7 @@ use serde_json::json;
 fn with(rotation: i64, look: impl FnOnce(&Cluster<'_>)) {
     let mut spec = ClusterSpec::default();
     spec.tls.issuer = Some(TlsIssuer {
-        operator_ca: Some(OperatorAuthority {
-            rotation,
-            rotation_pause: "1h".into(),
-        }),
+        operator_ca: Some(OperatorAuthority { rotation, rotation_pause: "1h".into() }),
         ..TlsIssuer::default()
     });
     let platform = Platform {
@@ -45,10 +42,7 @@ fn a_new_certificate_is_not_due_at_once() {
         let mut spec = cluster.spec.clone();
         spec.tls.duration = "24h".into();
         spec.tls.renew_before = "24h".into();
-        let cluster = Cluster {
-            spec: &spec,
-            ..cluster.clone()
-        };
+        let cluster = Cluster { spec: &spec, ..cluster.clone() };
         assert_eq!(renew_before(&cluster), Duration::from_secs(16 * 3600));
     });
 }
@@ -75,11 +69,7 @@ fn leaf(names: &[&str]) -> Leaf {
 fn leaf_secret(authority: &Authority) -> Secret {
     let issuer = authority.issuer().unwrap();
     let (certificate, key) = sign(&leaf(&["c.n.svc"]), &issuer, Duration::from_secs(3600)).unwrap();
-    let texts = [
-        ("tls.crt", certificate),
-        ("tls.key", key),
-        ("ca.crt", authority.trusted()),
-    ];
+    let texts = [("tls.crt", certificate), ("tls.key", key), ("ca.crt", authority.trusted())];
     serde_json::from_value(secret_object(json!({"name": "leaf"}), &texts)).unwrap()
 }
 
@@ -112,10 +102,7 @@ fn certificates_that_are_not_valid_yet_are_signed_anew() {
         {
             let now = before(hours);
             let leaf = leaf(&["c.n.svc"]);
-            assert_eq!(
-                leaf.is_due(Some(&secret), Some(&authority), now, now),
-                is_due
-            );
+            assert_eq!(leaf.is_due(Some(&secret), Some(&authority), now, now), is_due);
             assert_eq!(authority.next_step(cluster, now), step);
         }
     });
@@ -135,19 +122,13 @@ fn an_authority_is_replaced_in_three_steps_with_pauses() {
             secret["metadata"]["resourceVersion"].take();
             Authority::read(&serde_json::from_value(secret).unwrap()).unwrap()
         };
-        assert_eq!(
-            first.next_step(cluster, later(0)),
-            Some(RotationStep::Introduce)
-        );
+        assert_eq!(first.next_step(cluster, later(0)), Some(RotationStep::Introduce));
         let old_leaf = leaf_secret(&first);
         assert!(first.has_signed(&old_leaf));
 
         let both = step(&first, RotationStep::Introduce, 0);
         assert_eq!(both.next_step(cluster, later(0)), None);
-        assert_eq!(
-            both.next_step(cluster, later(2)),
-            Some(RotationStep::Switch)
-        );
+        assert_eq!(both.next_step(cluster, later(2)), Some(RotationStep::Switch));
         // The same signer, and one more that is trusted: the Secret must be written anew.
         assert_eq!(both.current, first.current);
         assert!(!both.has_signed(&old_leaf));
@@ -155,35 +136,19 @@ fn an_authority_is_replaced_in_three_steps_with_pauses() {
 
         let switched = step(&both, RotationStep::Switch, 2);
         assert_eq!(switched.next_step(cluster, later(2)), None);
-        assert_eq!(
-            switched.next_step(cluster, later(4)),
-            Some(RotationStep::Forget)
-        );
+        assert_eq!(switched.next_step(cluster, later(4)), Some(RotationStep::Forget));
         assert_ne!(switched.current, first.current);
-        assert!(
-            !switched.has_signed(&leaf_secret(&both)),
-            "of the old authority"
-        );
+        assert!(!switched.has_signed(&leaf_secret(&both)), "of the old authority");
         let trusted = both.trusted();
-        assert!(
-            trusted.contains(&switched.current.0),
-            "it was trusted before it signed"
-        );
+        assert!(trusted.contains(&switched.current.0), "it was trusted before it signed");
         assert!(switched.trusted().contains(&first.current.0));
 
         let done = step(&switched, RotationStep::Forget, 4);
         assert_eq!(done.trusted(), switched.current.0);
-        assert_eq!(
-            done.next_step(cluster, later(100)),
-            None,
-            "it was done once"
-        );
+        assert_eq!(done.next_step(cluster, later(100)), None, "it was done once");
         // And again by itself, before its end.
         let years = 9 * 366 * 24;
-        assert_eq!(
-            done.next_step(cluster, later(years)),
-            Some(RotationStep::Introduce)
-        );
+        assert_eq!(done.next_step(cluster, later(years)), Some(RotationStep::Introduce));
     });
 }
 
@@ -197,10 +162,7 @@ fn members_trust_the_operators_authority_before_it_takes_the_place_of_another() 
         ..TlsIssuer::default()
     });
     with(0, |cluster| {
-        let cluster = Cluster {
-            spec: &spec,
-            ..cluster.clone()
-        };
+        let cluster = Cluster { spec: &spec, ..cluster.clone() };
         let other = authority(&cluster);
         let mut shown = leaf_secret(&other);
         let leaf = leaf(&["c.n.svc"]);
@@ -216,17 +178,10 @@ fn members_trust_the_operators_authority_before_it_takes_the_place_of_another() 
         };
         assert!(is_due(&shown, &both), "they do not trust the new one yet");
         let trusted = ByteString(both.trusted().into_bytes());
-        shown
-            .data
-            .as_mut()
-            .unwrap()
-            .insert("ca.crt".into(), trusted);
+        shown.data.as_mut().unwrap().insert("ca.crt".into(), trusted);
         assert!(!is_due(&shown, &both), "they keep their certificate");
         assert_eq!(both.next_step(&cluster, later(5)), None);
-        assert_eq!(
-            both.next_step(&cluster, later(11)),
-            Some(RotationStep::Switch)
-        );
+        assert_eq!(both.next_step(&cluster, later(11)), Some(RotationStep::Switch));
 
         let switched = both.after(RotationStep::Switch, &cluster).unwrap();
         assert!(is_due(&shown, &switched), "the new one signs");

@@ -39,18 +39,12 @@ fn an_identity_is_read_as_it_was_written() {
             task: "back".into(),
             cluster_id: 7,
             storage_bytes: 1 << 30,
-            source: RestoreSource {
-                store: BackupStore::default(),
-                artifact: "n/a/1/b.db".into(),
-            },
+            source: RestoreSource { store: BackupStore::default(), artifact: "n/a/1/b.db".into() },
             min_revision: 5,
             is_clearing: true,
         }),
     };
-    let map = ConfigMap {
-        data: Some(identity_data(&identity)),
-        ..ConfigMap::default()
-    };
+    let map = ConfigMap { data: Some(identity_data(&identity)), ..ConfigMap::default() };
     assert_eq!(read_identity(&map), identity);
     assert_eq!(read_identity(&ConfigMap::default()), Identity::default());
 }
@@ -89,11 +83,8 @@ fn a_schedule_that_fails_is_not_hidden_by_another_one() {
         serde_json::from_value(object).unwrap()
     };
     let schedules = ["near", "far"].map(schedule);
-    let mut backups = vec![
-        backup("far", 2, true),
-        backup("far", 3, false),
-        backup("near", 4, true),
-    ];
+    let mut backups =
+        vec![backup("far", 2, true), backup("far", 3, false), backup("near", 4, true)];
     let now = "2026-12-04T12:00:00Z".parse().unwrap();
     let facts = backup_facts(backups.clone(), &schedules, now);
     assert_eq!(facts.last_failed.as_deref(), Some("far-3"));
@@ -136,9 +127,7 @@ fn the_tag_of_an_image_is_told_from_ports_and_digests() {
 async fn every_address_means_those_of_both_kinds() {
     let listener = listen("0.0.0.0:0".parse().unwrap()).await.unwrap();
     let port = listener.local_addr().unwrap().port();
-    tokio::net::TcpStream::connect(("127.0.0.1", port))
-        .await
-        .unwrap();
+    tokio::net::TcpStream::connect(("127.0.0.1", port)).await.unwrap();
     if std::net::TcpListener::bind("[::1]:0").is_ok() {
         tokio::net::TcpStream::connect(("::1", port)).await.unwrap();
     }
@@ -192,10 +181,7 @@ async fn a_deleted_namespace_does_not_keep_the_operator_from_starting() {
 #[test]
 fn a_merge_patch_sets_removes_and_goes_deep() {
     let mut spec = json!({"replicas": 3, "config": {"quota": "1Gi", "logLevel": "info"}});
-    merge(
-        &mut spec,
-        json!({"replicas": 5, "config": {"quota": null}, "storage": {"size": "2Gi"}}),
-    );
+    merge(&mut spec, json!({"replicas": 5, "config": {"quota": null}, "storage": {"size": "2Gi"}}));
     let wanted = json!({"replicas": 5, "config": {"logLevel": "info"}, "storage": {"size": "2Gi"}});
     assert_eq!(spec, wanted);
 }
@@ -231,11 +217,7 @@ fn conditions_are_numbers_until_the_cluster_is_gone_or_sleeps() {
     ];
     telemetry.cluster_seen("n", "c", &seen);
     let text = telemetry.text();
-    for wanted in [
-        line("Available", "1"),
-        line("Degraded", "0"),
-        line("BackupHealthy", "-1"),
-    ] {
+    for wanted in [line("Available", "1"), line("Degraded", "0"), line("BackupHealthy", "-1")] {
         assert!(text.contains(&wanted), "{wanted} is not in {text}");
     }
     telemetry.cluster_seen("n", "c", &[condition("Available", "False", "Hibernated")]);

@@ -116,10 +116,7 @@ impl Server {
             let waiting = json!({"reason": "CrashLoopBackOff", "message": format!("look {look}")});
             pod["status"]["containerStatuses"][0]["state"]["waiting"] = waiting;
         }
-        let items: Vec<_> = world
-            .all(plural)
-            .map(|(_, object)| object.clone())
-            .collect();
+        let items: Vec<_> = world.all(plural).map(|(_, object)| object.clone()).collect();
         json!({"apiVersion": "v1", "kind": "List", "metadata": {}, "items": items})
     }
 
@@ -186,12 +183,7 @@ impl Server {
     }
 
     fn start_and_end_members(self: &Arc<Self>, world: &mut World) {
-        let World {
-            objects,
-            facts,
-            running,
-            ..
-        } = world;
+        let World { objects, facts, running, .. } = world;
         running.retain(|pod, member| {
             let claim = names::claim(pod.strip_suffix("-0").unwrap());
             objects.contains_key(&format!("pods/{pod}"))
@@ -213,10 +205,7 @@ impl Server {
                 continue;
             };
             let image = &world.object(&format!("pods/{pod}"))["spec"]["containers"][0]["image"];
-            if image
-                .as_str()
-                .is_some_and(|image| image.starts_with("nowhere"))
-            {
+            if image.as_str().is_some_and(|image| image.starts_with("nowhere")) {
                 continue;
             }
             if let Some(id) = world.start_with(name, &claim, &config) {
@@ -296,15 +285,10 @@ impl World {
             .filter(|(_, set)| set["spec"]["replicas"] == 1)
             .map(|(name, set)| (names::pod(name), set["spec"]["template"].clone()))
             .collect();
-        let pods: Vec<_> = self
-            .all("pods")
-            .map(|(name, pod)| (name.to_owned(), hash(pod)))
-            .collect();
+        let pods: Vec<_> =
+            self.all("pods").map(|(name, pod)| (name.to_owned(), hash(pod))).collect();
         for (name, old_hash) in pods {
-            if wanted
-                .get(&name)
-                .is_none_or(|template| hash(template) != old_hash)
-            {
+            if wanted.get(&name).is_none_or(|template| hash(template) != old_hash) {
                 self.objects.remove(&format!("pods/{name}"));
                 self.running.remove(&name);
             }
@@ -326,9 +310,7 @@ impl World {
     fn remove_deleted_claims(&mut self) {
         let pods = self.all("pods");
         let claims = pods.map(|(pod, _)| names::claim(pod.strip_suffix("-0").unwrap()));
-        let used: Vec<_> = claims
-            .map(|claim| format!("persistentvolumeclaims/{claim}"))
-            .collect();
+        let used: Vec<_> = claims.map(|claim| format!("persistentvolumeclaims/{claim}")).collect();
         self.objects.retain(|path, object| {
             let is_claim = path.starts_with("persistentvolumeclaims/");
             let is_deleted = !object["metadata"]["deletionTimestamp"].is_null();
@@ -338,12 +320,7 @@ impl World {
 
     /// Where members are, and whether they serve.
     fn show_pods(&mut self) {
-        let Self {
-            objects,
-            facts,
-            running,
-            ..
-        } = self;
+        let Self { objects, facts, running, .. } = self;
         for (path, pod) in objects {
             let Some(name) = path.strip_prefix("pods/") else {
                 continue;
@@ -419,10 +396,7 @@ async fn answer(server: &Arc<Server>, request: Request) -> Response {
         return StatusCode::NOT_FOUND.into_response();
     };
     let words: Vec<_> = rest.split('/').collect();
-    let is_dry_run = parts
-        .uri
-        .query()
-        .is_some_and(|query| query.contains("dryRun"));
+    let is_dry_run = parts.uri.query().is_some_and(|query| query.contains("dryRun"));
     if is_dry_run || words[0] == "events" && parts.method != Method::GET {
         return axum::Json(body).into_response();
     }
@@ -504,9 +478,7 @@ impl Stage {
         let server = Arc::new(server);
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let router = axum::Router::new()
-            .fallback(serve)
-            .with_state(server.clone());
+        let router = axum::Router::new().fallback(serve).with_state(server.clone());
         tokio::spawn(async move { axum::serve(listener, router).await.unwrap() });
         let mut config = kube::Config::new(url.parse().unwrap());
         // Reading those of the machine takes longer than a pass, and nothing here is encrypted.
@@ -563,20 +535,13 @@ impl Stage {
 
 #[tokio::test]
 async fn operators_that_die_of_each_change_make_the_first_member_and_then_write_nothing() {
-    let stage = Stage::set(Server {
-        mortality: Mutex::new(Mortality::Each),
-        ..Server::default()
-    })
-    .await;
+    let stage =
+        Stage::set(Server { mortality: Mutex::new(Mortality::Each), ..Server::default() }).await;
     stage.settle().await;
     assert_eq!(stage.paths("statefulsets").len(), 1);
     assert!(stage.get("metastoreclusters/c")["status"]["conditions"].is_array());
     stage.server.idle_calls.lock().clear();
-    assert!(
-        stage.pass().await,
-        "{:?}",
-        stage.server.changes.lock().last()
-    );
+    assert!(stage.pass().await, "{:?}", stage.server.changes.lock().last());
     assert_eq!(*stage.server.idle_calls.lock(), Vec::<String>::new());
 }
 
@@ -589,18 +554,8 @@ async fn an_object_that_differs_is_written_and_no_other() {
     stage.server.idle_calls.lock().clear();
     stage.settle().await;
     let changes = stage.server.changes.lock().clone();
-    assert_eq!(
-        changes
-            .iter()
-            .filter(|call| !call.ends_with("/status"))
-            .count(),
-        1,
-        "{changes:?}"
-    );
-    assert!(
-        changes.contains(&"PATCH services/c-peer".to_owned()),
-        "{changes:?}"
-    );
+    assert_eq!(changes.iter().filter(|call| !call.ends_with("/status")).count(), 1, "{changes:?}");
+    assert!(changes.contains(&"PATCH services/c-peer".to_owned()), "{changes:?}");
     assert_eq!(*stage.server.idle_calls.lock(), Vec::<String>::new());
 }
 
@@ -622,11 +577,8 @@ async fn a_member_that_says_something_else_all_the_time_does_not_keep_operators_
     };
     let old = hash(&stage);
     let objects = stage.server.world.lock().objects.clone();
-    let restless = Server {
-        mortality: Mutex::new(Mortality::Each),
-        is_restless: true,
-        ..Server::default()
-    };
+    let restless =
+        Server { mortality: Mutex::new(Mortality::Each), is_restless: true, ..Server::default() };
     let stage = Stage::set(restless).await;
     let mut pod = pod;
     pod["metadata"]["name"] = json!(names::pod(&name));
@@ -689,9 +641,6 @@ fn sizes_are_no_news_until_a_minute_has_passed() {
         let written = written(seconds_ago, Some("status"));
         assert_eq!(numbers_are_due(&written, now), is_due, "{seconds_ago}");
     }
-    assert!(
-        numbers_are_due(&written(0, None), now),
-        "of the object itself"
-    );
+    assert!(numbers_are_due(&written(0, None), now), "of the object itself");
     assert!(numbers_are_due(&ObjectMeta::default(), now));
 }

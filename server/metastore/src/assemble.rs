@@ -171,15 +171,8 @@ pub fn member(
     let threshold = config.bootstrap_defrag_threshold_megabytes;
     let options = MemberOptions {
         name: config.name.clone(),
-        client_urls: config
-            .advertise_client_urls
-            .iter()
-            .map(ToString::to_string)
-            .collect(),
-        directories: std::iter::once(&config.data_dir)
-            .chain(&config.wal_dir)
-            .cloned()
-            .collect(),
+        client_urls: config.advertise_client_urls.iter().map(ToString::to_string).collect(),
+        directories: std::iter::once(&config.data_dir).chain(&config.wal_dir).cloned().collect(),
         learners_max: config.max_learners,
         strict_reconfig_check: config.strict_reconfig_check,
         corrupt_check_interval: config.corrupt_check_time,
@@ -192,11 +185,7 @@ pub fn member(
         features: [("AllAlpha", true), ("AllBeta", false)]
             .into_iter()
             .chain(FEATURE_GATES.iter().map(|gate| (gate.name, gate.is_alpha)))
-            .map(|(name, is_alpha)| Feature {
-                name,
-                is_alpha,
-                is_enabled: gates.is_enabled(name),
-            })
+            .map(|(name, is_alpha)| Feature { name, is_alpha, is_enabled: gates.is_enabled(name) })
             .collect(),
     };
     Arc::new(Member::new(Arc::new(keyspace), state_machine, options))

@@ -55,28 +55,21 @@ impl ClientThreads {
         for number in 0..count.max(1) {
             let (sender, mut receiver) =
                 mpsc::channel::<AcceptedConnection>(PENDING_CONNECTIONS_MAX);
-            let runtime = tokio::runtime::Builder::new_current_thread()
-                .enable_all()
-                .build()?;
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             runtimes::register(&runtime);
             let serving = Arc::clone(&serving);
-            thread::Builder::new()
-                .name(format!("client-{number}"))
-                .spawn(move || {
-                    runtime.block_on(async move {
-                        Mailbox::open();
-                        tokio::spawn(pulse());
-                        while let Some((socket, endpoint)) = receiver.recv().await {
-                            tokio::spawn(serve(socket, endpoint, Arc::clone(&serving)));
-                        }
-                    });
-                })?;
+            thread::Builder::new().name(format!("client-{number}")).spawn(move || {
+                runtime.block_on(async move {
+                    Mailbox::open();
+                    tokio::spawn(pulse());
+                    while let Some((socket, endpoint)) = receiver.recv().await {
+                        tokio::spawn(serve(socket, endpoint, Arc::clone(&serving)));
+                    }
+                });
+            })?;
             connections.push(sender);
         }
-        Ok(Self {
-            connections,
-            serving,
-        })
+        Ok(Self { connections, serving })
     }
 
     /// Tells all clients to leave, and waits until they have the answers to what they had asked.

@@ -28,11 +28,7 @@ pub fn plan(config: &Config) -> Result<Vec<EndpointPlan>, String> {
     let splits = !config.listen_client_http_urls.is_empty();
     let grpc = if splits { Traffic::Grpc } else { Traffic::Both };
     let mut plans = Vec::new();
-    for url in config
-        .listen_client_urls
-        .iter()
-        .chain(&config.listen_client_http_urls)
-    {
+    for url in config.listen_client_urls.iter().chain(&config.listen_client_http_urls) {
         if url.scheme.is_secure() && config.client_tls.is_empty() {
             return Err(format!(
                 "TLS key/cert (--cert-file, --key-file) must be provided for client url {url} with HTTPS scheme"
@@ -58,9 +54,7 @@ fn add(plans: &mut Vec<EndpointPlan>, url: &ListenUrl, traffic: Traffic) -> Resu
     let address = Address::of(url).map_err(|error| error.to_string())?;
     let secure = url.scheme.is_secure();
     let chooses_port = matches!(&address, Address::Tcp(address) if address.port() == 0);
-    let known = plans
-        .iter_mut()
-        .find(|plan| plan.address == address && !chooses_port);
+    let known = plans.iter_mut().find(|plan| plan.address == address && !chooses_port);
     match known {
         Some(plan) if plan.traffic == traffic => {
             plan.secure |= secure;

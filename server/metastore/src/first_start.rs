@@ -172,9 +172,7 @@ async fn refuse_if_bootstrapped(
     let Ok(((_, members), _)) = select_ok(questions).await else {
         return Ok(());
     };
-    let started = members
-        .iter()
-        .any(|member| member.id == own && !member.client_urls.is_empty());
+    let started = members.iter().any(|member| member.id == own && !member.client_urls.is_empty());
     if started {
         return Err(BootstrapError::Configuration(format!(
             "member {own:x} has already been bootstrapped (name \"{}\"): its data directory is gone; \
@@ -370,12 +368,7 @@ async fn fetch_from(dialer: &PeerDialer, member: &HttpMember, path: &str) -> Opt
                 tracing::warn!(address = peer_url, path, %status, "failed to reach the peer URL");
             }
             Err(error) => {
-                tracing::warn!(
-                    address = peer_url,
-                    path,
-                    error,
-                    "failed to reach the peer URL"
-                );
+                tracing::warn!(address = peer_url, path, error, "failed to reach the peer URL");
             }
         }
     }
@@ -408,20 +401,13 @@ async fn fetch(
     path: &str,
 ) -> Result<(StatusCode, HeaderMap, Bytes), String> {
     let url = ListenUrl::parse(peer_url)?;
-    let host = if url.is_unix() {
-        "localhost"
-    } else {
-        url.authority()
-    };
+    let host = if url.is_unix() { "localhost" } else { url.authority() };
     let request = Request::get(path)
         .header(header::HOST, host)
         .body(Empty::<Bytes>::new())
         .map_err(|error| error.to_string())?;
     let exchange = async {
-        let stream = dialer
-            .dial(&address_of(&url))
-            .await
-            .map_err(|error| error.to_string())?;
+        let stream = dialer.dial(&address_of(&url)).await.map_err(|error| error.to_string())?;
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
             .await
             .map_err(|error| error.to_string())?;
@@ -429,10 +415,7 @@ async fn fetch(
         tokio::spawn(async move {
             let _ = connection.await;
         });
-        let response = sender
-            .send_request(request)
-            .await
-            .map_err(|error| error.to_string())?;
+        let response = sender.send_request(request).await.map_err(|error| error.to_string())?;
         let (parts, body) = response.into_parts();
         let body = Limited::new(body, MEMBERS_BYTES_MAX)
             .collect()

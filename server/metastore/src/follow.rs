@@ -89,10 +89,7 @@ pub async fn serve_at_its_address(
         fs::remove_file(note)?;
     }
     let member = |endpoint: &String| {
-        source_at(&FollowSettings {
-            endpoints: vec![endpoint.clone()],
-            ..settings.clone()
-        })
+        source_at(&FollowSettings { endpoints: vec![endpoint.clone()], ..settings.clone() })
     };
     let endpoints = on_this_machine(&settings.endpoints).await;
     let members: Result<Vec<_>, _> = endpoints.iter().map(member).collect();
@@ -185,10 +182,7 @@ pub async fn seed(
         wal_directory: config.wal_dir.as_deref(),
         engine: assemble::engine_kind(config),
     };
-    let endpoints = config
-        .follow
-        .as_ref()
-        .map(|settings| settings.endpoints.join(","));
+    let endpoints = config.follow.as_ref().map(|settings| settings.endpoints.join(","));
     metastore_follow::seed(source, seed).await.map_err(|error| {
         let endpoints = endpoints.unwrap_or_default();
         RunError::Fatal(format!("--follow-endpoints {endpoints}: {error}"))

@@ -35,10 +35,7 @@ const PEER_HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 pub fn generate_certificates(config: &mut Config) -> Result<(), TlsError> {
     let folder = config.data_dir.join("fixtures");
     let years = config.self_signed_cert_validity_years;
-    let client_urls = config
-        .listen_client_urls
-        .iter()
-        .chain(&config.listen_client_http_urls);
+    let client_urls = config.listen_client_urls.iter().chain(&config.listen_client_http_urls);
     let client_hosts = tls::hosts_of(client_urls);
     let peer_hosts = tls::hosts_of(&config.listen_peer_urls);
     for (side, settings, hosts) in [
@@ -91,11 +88,8 @@ fn warn_of_plain(url: &ListenUrl, settings: &TlsSettings, scheme: &str, field: &
         ));
     }
     if settings.client_cert_auth {
-        let option = if field == "peer-url" {
-            "--peer-client-cert-auth"
-        } else {
-            "--client-cert-auth"
-        };
+        let option =
+            if field == "peer-url" { "--peer-client-cert-auth" } else { "--client-cert-auth" };
         warn(format!(
             "scheme is {scheme} while {option} is enabled; ignoring client cert auth for this URL"
         ));
@@ -146,11 +140,7 @@ pub fn bind_peers(config: &Config) -> Result<Vec<PeerSocket>, RunError> {
         .map(|(address, (tls, insecure))| {
             let socket = BoundSocket::bind(&address, config.socket_reuse_port)?;
             tracing::info!(address = %socket.address(), "serving peer traffic");
-            Ok(PeerSocket {
-                socket,
-                tls,
-                insecure,
-            })
+            Ok(PeerSocket { socket, tls, insecure })
         })
         .collect()
 }
@@ -185,11 +175,7 @@ pub fn bind_clients(config: &Config) -> Result<Vec<ClientSocket>, RunError> {
         "listen-client-urls" = metastore_network::join(&config.listen_client_urls),
         "configuring client listeners"
     );
-    for url in config
-        .listen_client_urls
-        .iter()
-        .chain(&config.listen_client_http_urls)
-    {
+    for url in config.listen_client_urls.iter().chain(&config.listen_client_http_urls) {
         warn_of_plain(url, settings, "http or unix", "client-url");
     }
     let plans = plan(config).map_err(TlsError::from)?;
@@ -274,12 +260,7 @@ impl ClientSocket {
     /// # Errors
     /// The error of the operating system; the address is in use.
     pub fn serve(self, threads: &Arc<ClientThreads>) -> io::Result<()> {
-        let Self {
-            socket,
-            plan,
-            endpoint,
-            ..
-        } = self;
+        let Self { socket, plan, endpoint, .. } = self;
         let socket = socket.ok_or(io::ErrorKind::AddrInUse)?;
         let address = socket.address().to_string();
         let socket = socket.register(match plan.traffic {

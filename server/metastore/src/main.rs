@@ -21,9 +21,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 fn main() -> ExitCode {
     take_all_open_files();
     let mut arguments = std::env::args_os().skip(1).peekable();
-    let command = arguments
-        .peek()
-        .map(|first| first.to_string_lossy().into_owned());
+    let command = arguments.peek().map(|first| first.to_string_lossy().into_owned());
     match command.as_deref() {
         Some(tcp::COMMAND) => return tcp::run(arguments),
         Some(grpc::COMMAND) => return grpc::run(arguments),

@@ -67,10 +67,8 @@ const FINAL_FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 /// # Errors
 /// See [`RunError`]; its text is for the operator.
 pub fn run(config: Config) -> Result<(), RunError> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .thread_name("admin")
-        .build()?;
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().thread_name("admin").build()?;
     runtimes::register(&runtime);
     runtime.block_on(run_steps(config))
 }
@@ -104,13 +102,8 @@ async fn run_steps(mut config: Config) -> Result<(), RunError> {
             None
         }
     };
-    let (clients, is_ready) = serve(
-        &config,
-        &running.member,
-        follower,
-        running.client_sockets,
-        root_password,
-    )?;
+    let (clients, is_ready) =
+        serve(&config, &running.member, follower, running.client_sockets, root_password)?;
     let ended = tokio::select! {
         ended = wait_for_end(&mut signals, running.events) => ended,
         reason = follow::until_source_is_missing(&keyspace, &source) => EndReason::Failed(reason),
@@ -168,29 +161,19 @@ fn prepare_process(config: &Config) -> Result<Signals, RunError> {
     Ok(Signals {
         terminate: signal(SignalKind::terminate())?,
         interrupt: signal(SignalKind::interrupt())?,
-        _ignored: [
-            signal(SignalKind::user_defined1())?,
-            signal(SignalKind::user_defined2())?,
-        ],
+        _ignored: [signal(SignalKind::user_defined1())?, signal(SignalKind::user_defined2())?],
     })
 }
 
 fn prepare_data_directory(config: &Config) -> std::io::Result<PathBuf> {
     use std::os::unix::fs::DirBuilderExt;
     let directory = config.member_dir();
-    std::fs::DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(&directory)
-        .map_err(|error| {
-            std::io::Error::new(
-                error.kind(),
-                format!(
-                    "cannot create data directory {}: {error}",
-                    directory.display()
-                ),
-            )
-        })?;
+    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&directory).map_err(|error| {
+        std::io::Error::new(
+            error.kind(),
+            format!("cannot create data directory {}: {error}", directory.display()),
+        )
+    })?;
     Ok(directory)
 }
 
@@ -221,10 +204,8 @@ impl BoundSockets {
         listeners::generate_certificates(config)?;
         // As etcd: without authorities of their own, members that were found by DNS are known by the
         // domain.
-        let server_name = config
-            .discovery_srv
-            .clone()
-            .filter(|_| config.peer_tls.trusted_ca_file.is_none());
+        let server_name =
+            config.discovery_srv.clone().filter(|_| config.peer_tls.trusted_ca_file.is_none());
         Ok(Self {
             peer_sockets: listeners::bind_peers(config)?,
             client_sockets: listeners::bind_clients(config)?,
@@ -262,9 +243,7 @@ async fn identify(
     // A member that joins needs the source only while it is followed.
     if !matches!(source, Ok(None))
         && let Some(member) = first_start::first_of_copy(config).await?
-        && let Some(source) = source
-            .as_ref()
-            .map_err(|error| RunError::Fatal(error.clone()))?
+        && let Some(source) = source.as_ref().map_err(|error| RunError::Fatal(error.clone()))?
     {
         tokio::select! {
             copied = follow::seed(config, source, directory, member) => copied?,
@@ -331,21 +310,12 @@ impl Data {
         let hash_at_start = hash
             .transpose()
             .map_err(|error| RunError::Fatal(format!("cannot hash the store: {error}")))?;
-        Ok(Self {
-            identity,
-            log,
-            state_machine,
-            forms_cluster,
-            hash_at_start,
-        })
+        Ok(Self { identity, log, state_machine, forms_cluster, hash_at_start })
     }
 }
 
 fn open_log(config: &Config, directory: &Path, identity: &Identity) -> Result<RaftLog, RunError> {
-    let log_directory = config
-        .wal_dir
-        .clone()
-        .unwrap_or_else(|| directory.join("log"));
+    let log_directory = config.wal_dir.clone().unwrap_or_else(|| directory.join("log"));
     if identity.log_exists && holds_no_files(&log_directory)? {
         return Err(RunError::Fatal(format!(
             "the log files in {} are gone: put them back, or remove this member from the cluster, delete {} and add \
@@ -354,14 +324,9 @@ fn open_log(config: &Config, directory: &Path, identity: &Identity) -> Result<Ra
             config.data_dir.display()
         )));
     }
-    let log_identity = LogIdentity {
-        cluster_id: identity.cluster_id,
-        member_id: identity.member_id,
-    };
-    let options = LogOptions {
-        observer: Some(Arc::new(LogObserver)),
-        ..LogOptions::default()
-    };
+    let log_identity =
+        LogIdentity { cluster_id: identity.cluster_id, member_id: identity.member_id };
+    let options = LogOptions { observer: Some(Arc::new(LogObserver)), ..LogOptions::default() };
     let log = RaftLog::open(Arc::new(RealDisk), &log_directory, log_identity, options);
     Ok(log?)
 }
@@ -389,13 +354,7 @@ struct Running {
 
 /// Starts consensus and everything that the member does by itself.
 async fn join(config: &Config, data: Data, sockets: BoundSockets) -> Result<Running, RunError> {
-    let Data {
-        identity,
-        log,
-        state_machine,
-        forms_cluster,
-        hash_at_start,
-    } = data;
+    let Data { identity, log, state_machine, forms_cluster, hash_at_start } = data;
     // The first event ends the process: there is no place for a second one, and none is needed.
     let (events, received_events) = mpsc::channel(1);
     let (http, http_connections) = mpsc::channel(PEER_HTTP_CONNECTIONS_MAX);
@@ -407,10 +366,7 @@ async fn join(config: &Config, data: Data, sockets: BoundSockets) -> Result<Runn
         assemble::consensus_options(config, &identity),
         log,
         Arc::clone(&state_machine) as _,
-        Arc::new(Peers::new(
-            Arc::clone(&state_machine.directory),
-            identity.seeds.clone(),
-        )),
+        Arc::new(Peers::new(Arc::clone(&state_machine.directory), identity.seeds.clone())),
         Arc::new(sockets.dialer),
         move || transport::listeners(peer_sockets, &for_listeners),
         handler,
@@ -438,12 +394,7 @@ async fn join(config: &Config, data: Data, sockets: BoundSockets) -> Result<Runn
     tasks::start(&member, assemble::bootstrap_command(&identity));
     let pages = Pages::new(Arc::clone(&member), config.enable_pprof);
     tokio::spawn(listeners::serve_peer_http(pages, http_connections));
-    Ok(Running {
-        member,
-        client_sockets: sockets.client_sockets,
-        events: received_events,
-        stop,
-    })
+    Ok(Running { member, client_sockets: sockets.client_sockets, events: received_events, stop })
 }
 
 /// Builds the services for clients.
@@ -454,10 +405,7 @@ fn routes(config: &Config, member: &Arc<Member>, follower: Option<Arc<Follower>>
         warning_duration: config.warning_unary_request_duration,
         has_early_progress: config.enable_early_watch_progress,
     };
-    let limits = Limits {
-        receive_bytes_max,
-        request_bytes_max: config.max_request_bytes,
-    };
+    let limits = Limits { receive_bytes_max, request_bytes_max: config.max_request_bytes };
     let services = Services::new(Arc::clone(member), follower, options);
     let streams_max = config.max_concurrent_streams as usize;
     Routes {
@@ -466,12 +414,9 @@ fn routes(config: &Config, member: &Arc<Member>, follower: Option<Arc<Follower>>
         gateway: config
             .enable_grpc_gateway
             .then(|| Gateway::new(services.clone(), limits, streams_max)),
-        plain: config
-            .enable_http_api
-            .then(|| PlainApi::new(services.clone(), limits)),
-        ui: (config.enable_ui && config.enable_grpc_gateway).then_some(Ui {
-            is_read_only: config.ui_read_only,
-        }),
+        plain: config.enable_http_api.then(|| PlainApi::new(services.clone(), limits)),
+        ui: (config.enable_ui && config.enable_grpc_gateway)
+            .then_some(Ui { is_read_only: config.ui_read_only }),
         services,
     }
 }
@@ -501,14 +446,10 @@ fn serve(
         ping_timeout: config.grpc_keepalive_timeout,
     };
     let count = client_thread_count(config);
-    let threads = Arc::new(ClientThreads::start(
-        routes(config, member, follower),
-        &options,
-        count,
-    )?);
-    let (metrics, others): (Vec<_>, Vec<_>) = sockets
-        .into_iter()
-        .partition(|socket| socket.endpoint.traffic == Traffic::Metrics);
+    let threads =
+        Arc::new(ClientThreads::start(routes(config, member, follower), &options, count)?);
+    let (metrics, others): (Vec<_>, Vec<_>) =
+        sockets.into_iter().partition(|socket| socket.endpoint.traffic == Traffic::Metrics);
     for socket in metrics {
         socket.serve(&threads)?;
     }
@@ -520,11 +461,7 @@ fn serve(
         // A member serves clients once its cluster lists it: etcd's "ready".
         tasks::publish(Arc::clone(&member)).await;
         let mut status = member.replication.watch_status();
-        if status
-            .wait_for(|status| status.leader.is_some())
-            .await
-            .is_err()
-        {
+        if status.wait_for(|status| status.leader.is_some()).await.is_err() {
             return;
         }
         wait_for_cluster_version(&member).await;
@@ -648,14 +585,8 @@ fn log_end(config: &Config, text: &'static str) {
         &[
             ("name", config.name.as_str().into()),
             ("data-dir", config.data_dir.display().to_string().into()),
-            (
-                "advertise-peer-urls",
-                urls(&config.initial_advertise_peer_urls).into(),
-            ),
-            (
-                "advertise-client-urls",
-                urls(&config.advertise_client_urls).into(),
-            ),
+            ("advertise-peer-urls", urls(&config.initial_advertise_peer_urls).into()),
+            ("advertise-client-urls", urls(&config.advertise_client_urls).into()),
         ],
     );
 }
@@ -677,10 +608,8 @@ async fn stop_gently(member: &Member, election_timeout: Duration) {
             .max_by_key(|peer| (peer.matched, replication.contacts.active_for(peer.id)));
         match target {
             Some(target) => {
-                let handed_over = replication
-                    .consensus
-                    .transfer_leader(target.id, hand_over_timeout)
-                    .await;
+                let handed_over =
+                    replication.consensus.transfer_leader(target.id, hand_over_timeout).await;
                 match handed_over {
                     Ok(()) => tracing::info!(
                         "new-leader-member-id" = format!("{:x}", target.id),

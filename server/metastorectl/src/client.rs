@@ -105,10 +105,7 @@ impl ClientOptions {
     /// The same, for one endpoint.
     #[must_use]
     pub fn at(&self, endpoint: &str) -> Self {
-        Self {
-            endpoints: vec![endpoint.to_owned()],
-            ..self.clone()
-        }
+        Self { endpoints: vec![endpoint.to_owned()], ..self.clone() }
     }
 
     /// The same for the destination of a mirror, with the flags that begin with `--dest-`.
@@ -233,10 +230,7 @@ impl Client {
     /// The same connection with another limit of a command's time.
     #[must_use]
     pub fn patient(self, command_timeout: Duration) -> Self {
-        Self {
-            command_timeout,
-            ..self
-        }
+        Self { command_timeout, ..self }
     }
 
     /// The KV service.

@@ -31,10 +31,7 @@ pub struct Failure {
 impl Failure {
     /// A failure with a code.
     pub fn new(code: ExitCode, message: impl Into<String>) -> Self {
-        Self {
-            code: code as u8,
-            message: message.into(),
-        }
+        Self { code: code as u8, message: message.into() }
     }
 
     /// A general failure.
@@ -49,10 +46,7 @@ impl Failure {
 
     /// Everything is printed already.
     pub fn silent(code: u8) -> Self {
-        Self {
-            code,
-            message: String::new(),
-        }
+        Self { code, message: String::new() }
     }
 }
 

@@ -70,13 +70,7 @@ pub const fn flag(
     default: &'static str,
     help: &'static str,
 ) -> FlagSpec {
-    FlagSpec {
-        name,
-        short: None,
-        kind,
-        default,
-        help,
-    }
+    FlagSpec { name, short: None, kind, default, help }
 }
 
 impl FlagSpec {
@@ -110,10 +104,7 @@ impl Arguments {
     /// An unknown flag, or a value that is none.
     pub fn parse(arguments: &[OsString], flags: &[&FlagSpec]) -> Result<Self, Failure> {
         let mut parsed = Self {
-            values: flags
-                .iter()
-                .map(|flag| (flag.name, flag.default.into()))
-                .collect(),
+            values: flags.iter().map(|flag| (flag.name, flag.default.into())).collect(),
             ..Self::default()
         };
         let mut rest = arguments.iter();
@@ -129,10 +120,8 @@ impl Arguments {
                     Some(end) => (&long[..end], Some(&long[end + 1..])),
                     None => (long, None),
                 };
-                let flag = flags
-                    .iter()
-                    .find(|flag| flag.name.as_bytes() == name)
-                    .ok_or_else(|| {
+                let flag =
+                    flags.iter().find(|flag| flag.name.as_bytes() == name).ok_or_else(|| {
                         let name = OsStr::from_bytes(name).display();
                         Failure::error(format!("unknown flag: --{name}"))
                     })?;
@@ -155,13 +144,10 @@ impl Arguments {
         let mut letters = &argument.as_bytes()[1..];
         while let Some((letter, attached)) = letters.split_first() {
             let letter = char::from(*letter);
-            let flag = flags
-                .iter()
-                .find(|flag| flag.short == Some(letter))
-                .ok_or_else(|| {
-                    let argument = argument.display();
-                    Failure::error(format!("unknown shorthand flag: {letter:?} in {argument}"))
-                })?;
+            let flag = flags.iter().find(|flag| flag.short == Some(letter)).ok_or_else(|| {
+                let argument = argument.display();
+                Failure::error(format!("unknown shorthand flag: {letter:?} in {argument}"))
+            })?;
             if let Some(value) = attached.strip_prefix(b"=") {
                 return self.take(flag, Some(value), rest);
             }
@@ -324,9 +310,7 @@ mod tests {
         assert!(parse("--unknown").is_err());
         assert!(parse("--rev x").is_err());
         assert_eq!(
-            parse("--endpoints \"a\",b --endpoints \"c\"")
-                .expect("valid")
-                .list("endpoints"),
+            parse("--endpoints \"a\",b --endpoints \"c\"").expect("valid").list("endpoints"),
             ["a", "b", "c"]
         );
     }

@@ -43,11 +43,7 @@ fn push_character(text: &mut String, character: char) {
 /// Returns whether a character behind ASCII can be seen. Rust escapes the same ones as Go, and marks at the begin of a
 /// text.
 fn is_printed(character: char) -> bool {
-    ['a', character]
-        .iter()
-        .collect::<String>()
-        .escape_debug()
-        .eq(['a', character])
+    ['a', character].iter().collect::<String>().escape_debug().eq(['a', character])
 }
 
 /// Reads a string that is quoted as in Go at the begin of a text; returns its bytes and the rest.
@@ -110,9 +106,9 @@ fn unescape<'a>(rest: &'a [u8], bytes: &mut Vec<u8>) -> Option<&'a [u8]> {
 /// Reads a number with so many digits.
 fn number(text: &[u8], digits: usize, radix: u32) -> Option<(u32, &[u8])> {
     let (digits, rest) = text.split_at_checked(digits)?;
-    let number = digits.iter().try_fold(0, |number, digit| {
-        Some(number * radix + char::from(*digit).to_digit(radix)?)
-    });
+    let number = digits
+        .iter()
+        .try_fold(0, |number, digit| Some(number * radix + char::from(*digit).to_digit(radix)?));
     Some((number?, rest))
 }
 
@@ -156,11 +152,7 @@ mod tests {
             "é✓\u{a0}\u{e000}\u{10ffff}".as_bytes(),
         ] {
             let quoted = quote(bytes);
-            assert_eq!(
-                unquote(quoted.as_bytes()),
-                Some((bytes.to_vec(), &b""[..])),
-                "{quoted}"
-            );
+            assert_eq!(unquote(quoted.as_bytes()), Some((bytes.to_vec(), &b""[..])), "{quoted}");
         }
         assert_eq!(quote(b"a\x01b\n\xff"), "\"a\\x01b\\n\\xff\"");
         // As Go's strconv.Quote.
@@ -180,10 +172,7 @@ mod tests {
     fn lines_are_cut_as_etcdctl_cuts_them() {
         let arguments =
             split_arguments(b"put key \"over\\nwrote\" 'it is' --lease=1").expect("valid");
-        assert_eq!(
-            arguments,
-            ["put", "key", "over\nwrote", "it is", "--lease=1"]
-        );
+        assert_eq!(arguments, ["put", "key", "over\nwrote", "it is", "--lease=1"]);
         let arguments = split_arguments(b"k\xff '\xff' \"\xff\\xff\"").expect("valid");
         let arguments: Vec<_> = arguments.into_iter().map(OsString::into_vec).collect();
         assert_eq!(arguments, [&b"k\xff"[..], b"\xff", b"\xff\xff"]);

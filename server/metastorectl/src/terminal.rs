@@ -82,11 +82,7 @@ pub fn argument_or_input(arguments: &[OsString], position: usize) -> Result<Vec<
 /// Writes to the standard output. A reader that is gone ends the program quietly.
 pub fn write_stdout(text: &[u8]) {
     let mut stdout = std::io::stdout().lock();
-    if stdout
-        .write_all(text)
-        .and_then(|()| stdout.flush())
-        .is_err()
-    {
+    if stdout.write_all(text).and_then(|()| stdout.flush()).is_err() {
         std::process::exit(1);
     }
 }

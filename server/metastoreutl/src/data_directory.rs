@@ -63,30 +63,18 @@ impl OpenDirectory {
         let log = RaftLog::open_inline(
             Arc::new(RealDisk),
             &log_directory,
-            LogIdentity {
-                cluster_id: identity.cluster_id,
-                member_id: identity.member_id,
-            },
+            LogIdentity { cluster_id: identity.cluster_id, member_id: identity.member_id },
             LogOptions::default(),
         )?;
         let opened = EngineDirectory::new(engine, &member_directory)?.open()?;
         let (_, reader) = metastore_store::open(opened, StoreOptions::default())?;
         let applied = applied_position::read(&reader)?;
-        Ok(Self {
-            identity,
-            engine,
-            reader,
-            applied,
-            log,
-        })
+        Ok(Self { identity, engine, reader, applied, log })
     }
 
     /// Entries that are in the log and not in the store.
     pub fn unapplied(&self) -> u64 {
-        let next = self
-            .applied
-            .position
-            .map_or(0, |position| position.index + 1);
+        let next = self.applied.position.map_or(0, |position| position.index + 1);
         let end = self.log.state().last.map_or(0, |last| last.index + 1);
         end.saturating_sub(next)
     }
@@ -171,32 +159,17 @@ fn of_etcd_directory(directory: &EtcdDirectory) -> Result<Value, Failure> {
     let last = member.entries.last();
     for (name, value) in [
         ("kind", json!("data directory of etcd")),
-        (
-            "memberId",
-            json!(format!("{:x}", member.identity.member_id)),
-        ),
-        (
-            "clusterId",
-            json!(format!("{:x}", member.identity.cluster_id)),
-        ),
+        ("memberId", json!(format!("{:x}", member.identity.member_id))),
+        ("clusterId", json!(format!("{:x}", member.identity.cluster_id))),
         ("term", json!(member.vote.0)),
-        (
-            "index",
-            json!(last.map_or(member.position.index, |last| last.index) + 1),
-        ),
-        (
-            "indexTerm",
-            json!(last.map_or(member.position.term, |last| last.term)),
-        ),
+        ("index", json!(last.map_or(member.position.index, |last| last.index) + 1)),
+        ("indexTerm", json!(last.map_or(member.position.term, |last| last.term))),
         ("appliedIndex", json!(member.position.index + 1)),
         ("appliedTerm", json!(member.position.term)),
         ("committedIndex", json!(member.committed.index + 1)),
         ("votedFor", json!(format!("{:x}", member.vote.1))),
         ("clusterVersion", json!(member.directory.cluster_version)),
-        (
-            "members",
-            members_to_json(member.directory.members.values()),
-        ),
+        ("members", members_to_json(member.directory.members.values())),
         ("removedMembers", removed_to_json(&member.directory)),
     ] {
         found[name] = value;
@@ -208,9 +181,7 @@ fn of_file(path: &Path) -> Result<Value, Failure> {
     let file = BoltFile::open(path)?;
     let number = |name: &str| -> Result<u64, Failure> {
         let stored = file.row("meta", name.as_bytes())?;
-        Ok(stored
-            .and_then(|stored| stored.try_into().ok())
-            .map_or(0, u64::from_be_bytes))
+        Ok(stored.and_then(|stored| stored.try_into().ok()).map_or(0, u64::from_be_bytes))
     };
     let members = read_members(&file)?;
     let compact_revision = super::records::compact_revision(&file)?;
@@ -239,13 +210,8 @@ fn of_file(path: &Path) -> Result<Value, Failure> {
 fn members_to_json<'a>(members: impl Iterator<Item = &'a MemberRecord>) -> Value {
     members
         .map(|member| {
-            let StoredMember {
-                id,
-                peer_urls,
-                is_learner,
-                name,
-                client_urls,
-            } = StoredMember::from(member);
+            let StoredMember { id, peer_urls, is_learner, name, client_urls } =
+                StoredMember::from(member);
             json!({
                 "id": format!("{id:x}"),
                 "name": name,

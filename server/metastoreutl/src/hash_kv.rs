@@ -76,10 +76,7 @@ struct Newest {
 
 /// The same hash as a member gives: see `server/crates/store/src/hash.rs`. Needs memory for the keys.
 pub(super) fn of_file(file: &BoltFile, wanted: i64) -> Result<HashedHistory, Failure> {
-    let refused = |text: &str| Failure {
-        text: text.to_owned(),
-        status: EXIT_ERROR,
-    };
+    let refused = |text: &str| Failure { text: text.to_owned(), status: EXIT_ERROR };
     let compact_revision = compact_revision(file)?;
     let mut newest: HashMap<Vec<u8>, Newest> = HashMap::new();
     let mut current = compact_revision.max(1);
@@ -106,9 +103,8 @@ pub(super) fn of_file(file: &BoltFile, wanted: i64) -> Result<HashedHistory, Fai
         0 => current,
         wanted => wanted,
     };
-    let any_live = newest
-        .values()
-        .any(|newest| newest.at_revision.is_some_and(|(_, tombstone)| !tombstone));
+    let any_live =
+        newest.values().any(|newest| newest.at_revision.is_some_and(|(_, tombstone)| !tombstone));
     // A hash begins with the name of the bucket.
     let mut hash = crc32c::crc32c(BUCKET.as_bytes());
     scan(file, &mut |at, tombstone, value| {
@@ -130,9 +126,5 @@ pub(super) fn of_file(file: &BoltFile, wanted: i64) -> Result<HashedHistory, Fai
         hash = crc32c::crc32c_append(hash, value);
         Ok(())
     })?;
-    Ok(HashedHistory {
-        hash,
-        revision,
-        compact_revision,
-    })
+    Ok(HashedHistory { hash, revision, compact_revision })
 }

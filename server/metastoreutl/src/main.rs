@@ -41,19 +41,13 @@ struct Failure {
 
 impl Failure {
     fn bad_arguments(text: impl Into<String>) -> Self {
-        Self {
-            text: text.into(),
-            status: EXIT_BAD_ARGUMENTS,
-        }
+        Self { text: text.into(), status: EXIT_BAD_ARGUMENTS }
     }
 }
 
 impl<E: std::error::Error> From<E> for Failure {
     fn from(error: E) -> Self {
-        Self {
-            text: error.to_string(),
-            status: EXIT_ERROR,
-        }
+        Self { text: error.to_string(), status: EXIT_ERROR }
     }
 }
 
@@ -195,11 +189,7 @@ struct RestoreArguments {
 #[derive(Args)]
 struct MigrateArguments {
     /// Data directory of a stopped member of etcd
-    #[arg(
-        long,
-        conflicts_with = "from_snapshot",
-        required_unless_present = "from_snapshot"
-    )]
+    #[arg(long, conflicts_with = "from_snapshot", required_unless_present = "from_snapshot")]
     from_etcd: Option<PathBuf>,
     /// etcd's log directory, when it is not inside --from-etcd
     #[arg(long, requires = "from_etcd")]
@@ -264,22 +254,19 @@ fn start_log() {
 fn execute(line: CommandLine) -> Result<(), Failure> {
     let format = || Format::parse(&line.write_out);
     match line.command {
-        Command::Snapshot {
-            command: SnapshotCommand::Status { filename },
-        } => status::run(&filename, format()?),
-        Command::Snapshot {
-            command: SnapshotCommand::Restore(arguments),
-        } => restore::run(&arguments),
+        Command::Snapshot { command: SnapshotCommand::Status { filename } } => {
+            status::run(&filename, format()?)
+        }
+        Command::Snapshot { command: SnapshotCommand::Restore(arguments) } => {
+            restore::run(&arguments)
+        }
         Command::Defrag { data_dir, wal_dir } => defragment(&data_dir, wal_dir.as_deref()),
         Command::Hashkv { path, rev } => hash_kv::run(&path, rev, format()?),
         Command::Inspect { path, wal_dir } => data_directory::inspect(&path, wal_dir.as_deref()),
         Command::Verify { path, wal_dir } => verify::run(&path, wal_dir.as_deref()),
         Command::Migrate(arguments) => migrate::run(&arguments),
         Command::Version => {
-            say(format!(
-                "metastoreutl version: {}",
-                version::METASTORE_VERSION
-            ));
+            say(format!("metastoreutl version: {}", version::METASTORE_VERSION));
             say(format!("etcdutl version: {}", version::ETCD_VERSION));
             say("API version: 3.7");
             Ok(())

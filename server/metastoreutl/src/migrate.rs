@@ -22,9 +22,9 @@ pub(super) fn run(arguments: &MigrateArguments) -> Result<(), Failure> {
     match (&arguments.from_etcd, &arguments.from_snapshot) {
         (Some(etcd), _) => from_etcd(arguments, etcd),
         (None, Some(snapshot)) => to_etcd(arguments, snapshot),
-        (None, None) => Err(Failure::bad_arguments(
-            "one of --from-etcd and --from-snapshot is required",
-        )),
+        (None, None) => {
+            Err(Failure::bad_arguments("one of --from-etcd and --from-snapshot is required"))
+        }
     }
 }
 
@@ -40,9 +40,7 @@ fn from_etcd(arguments: &MigrateArguments, etcd: &Path) -> Result<(), Failure> {
         engine: arguments.engine,
     };
     let mut progress = Progress::of(database.database_bytes());
-    let imported = import(&database, &member, &target, &mut |bytes| {
-        progress.add(bytes)
-    })?;
+    let imported = import(&database, &member, &target, &mut |bytes| progress.add(bytes))?;
     drop(progress);
     tracing::info!(
         "data-dir" = %arguments.data_dir.display(),

@@ -27,12 +27,7 @@ pub(super) enum Format {
 impl Format {
     /// Reads `--write-out`.
     pub fn parse(text: &str) -> Result<Self, Failure> {
-        let refused = |text: &str| {
-            Err(Failure {
-                text: text.to_owned(),
-                status: EXIT_BAD_FEATURE,
-            })
-        };
+        let refused = |text: &str| Err(Failure { text: text.to_owned(), status: EXIT_BAD_FEATURE });
         match text {
             "simple" => Ok(Self::Simple),
             "json" => Ok(Self::Json),
@@ -88,10 +83,8 @@ pub(super) fn print(format: Format, columns: &[Column]) {
 }
 
 fn print_table(columns: &[Column]) {
-    let widths: Vec<usize> = columns
-        .iter()
-        .map(|column| column.heading.len().max(column.text.len()))
-        .collect();
+    let widths: Vec<usize> =
+        columns.iter().map(|column| column.heading.len().max(column.text.len())).collect();
     let border = |left: &str, middle: &str, right: &str| {
         let lines: Vec<String> = widths.iter().map(|width| "─".repeat(width + 2)).collect();
         say(format!("{left}{}{right}", lines.join(middle)));

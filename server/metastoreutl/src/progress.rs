@@ -19,12 +19,7 @@ pub(super) struct Progress {
 impl Progress {
     /// Of so many bytes.
     pub(super) fn of(all: u64) -> Self {
-        Self {
-            done: 0,
-            all,
-            shown: Instant::now(),
-            is_visible: std::io::stderr().is_terminal(),
-        }
+        Self { done: 0, all, shown: Instant::now(), is_visible: std::io::stderr().is_terminal() }
     }
 
     /// So many more are done.
@@ -50,9 +45,7 @@ fn bar(done: u64, all: u64) -> String {
     let done = done.min(all);
     let part = |of: u64| (u128::from(done) * u128::from(of) / u128::from(all.max(1))) as u64;
     let full = part(WIDTH);
-    let bar: String = (0..WIDTH)
-        .map(|at| if at < full { '=' } else { ' ' })
-        .collect();
+    let bar: String = (0..WIDTH).map(|at| if at < full { '=' } else { ' ' }).collect();
     format!("[{bar}] {:3} % of {} MiB", part(100), all >> 20)
 }
 

@@ -48,9 +48,6 @@ pub(super) fn scan(file: &BoltFile, visit: &mut RecordVisitor<'_>) -> Result<(),
     })?;
     match problem {
         None => Ok(()),
-        Some(text) => Err(Failure {
-            text,
-            status: EXIT_ERROR,
-        }),
+        Some(text) => Err(Failure { text, status: EXIT_ERROR }),
     }
 }

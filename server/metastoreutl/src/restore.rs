@@ -61,9 +61,7 @@ pub(super) fn run(arguments: &RestoreArguments) -> Result<(), Failure> {
         None if *disable_auth => RestoredAuth::Off,
         None => RestoredAuth::Kept,
     };
-    let imported = import(&database, &new_member, &target, &mut |bytes| {
-        progress.add(bytes)
-    })?;
+    let imported = import(&database, &new_member, &target, &mut |bytes| progress.add(bytes))?;
     drop(progress);
     tracing::info!(
         "data-dir" = %data_directory.display(),
@@ -77,24 +75,17 @@ pub(super) fn run(arguments: &RestoreArguments) -> Result<(), Failure> {
 
 /// Authentication with the password of root that is in a file.
 fn with_root_password(file: &Path) -> Result<RestoredAuth, Failure> {
-    let refused = |why: String| Failure {
-        text: format!("--root-password-file {why}"),
-        status: EXIT_ERROR,
-    };
+    let refused =
+        |why: String| Failure { text: format!("--root-password-file {why}"), status: EXIT_ERROR };
     let password = metastore_options::read_password(file).map_err(refused)?;
     let hash = password::hash(&password, BcryptCost::default(), rand::random())
         .map_err(|error| refused(error.to_string()))?;
-    Ok(RestoredAuth::On {
-        root_password_hash: hash,
-    })
+    Ok(RestoredAuth::On { root_password_hash: hash })
 }
 
 /// Opens a snapshot after its digest was compared.
 pub(super) fn open(path: &Path, skip_hash_check: bool) -> Result<BoltFile, Failure> {
-    let refused = |text: String| Failure {
-        text,
-        status: EXIT_ERROR,
-    };
+    let refused = |text: String| Failure { text, status: EXIT_ERROR };
     if !skip_hash_check {
         match digest::check(path)? {
             DigestCheck::Right => {}
@@ -124,12 +115,7 @@ pub(super) fn refuse_existing(
     data_directory: &Path,
     wal_directory: Option<&Path>,
 ) -> Result<(), Failure> {
-    let refused = |text: String| {
-        Err(Failure {
-            text,
-            status: EXIT_ERROR,
-        })
-    };
+    let refused = |text: String| Err(Failure { text, status: EXIT_ERROR });
     let is_empty = match fs::read_dir(data_directory) {
         Ok(mut entries) => entries.next().is_none(),
         Err(error) => error.kind() == std::io::ErrorKind::NotFound,
@@ -141,10 +127,9 @@ pub(super) fn refuse_existing(
         ));
     }
     match wal_directory {
-        Some(directory) if directory.exists() => refused(format!(
-            "wal-dir {:?} exists",
-            directory.display().to_string()
-        )),
+        Some(directory) if directory.exists() => {
+            refused(format!("wal-dir {:?} exists", directory.display().to_string()))
+        }
         _ => Ok(()),
     }
 }
@@ -162,14 +147,9 @@ impl Restored {
     /// Checks the arguments as etcdutl does.
     pub fn new(arguments: &MemberArguments) -> Result<Self, Failure> {
         if (arguments.bump_revision > 0) != arguments.mark_compacted {
-            return Err(Failure::bad_arguments(
-                "--mark-compacted required if --revision-bump > 0",
-            ));
+            return Err(Failure::bad_arguments("--mark-compacted required if --revision-bump > 0"));
         }
-        let refused = |text: String| Failure {
-            text,
-            status: EXIT_ERROR,
-        };
+        let refused = |text: String| Failure { text, status: EXIT_ERROR };
         let revision_bump = i64::try_from(arguments.bump_revision)
             .map_err(|_| Failure::bad_arguments("--bump-revision is too large"))?;
         let cluster = InitialCluster::parse(&arguments.initial_cluster).map_err(refused)?;
@@ -228,10 +208,7 @@ impl Restored {
             ..Directory::default()
         };
         // As if one entry had added each member; etcd counts entries from 1, openraft from 0.
-        let position = LogPosition {
-            term: FIRST_TERM,
-            index: self.members.len() as u64 - 1,
-        };
+        let position = LogPosition { term: FIRST_TERM, index: self.members.len() as u64 - 1 };
         let first = self.members.first().map_or(0, |member| member.id);
         tracing::debug!(name = arguments.name, "restoring as this member");
         Ok(NewMember {

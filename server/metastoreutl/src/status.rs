@@ -115,10 +115,7 @@ pub(super) fn read(path: &Path) -> Result<SnapshotStatus, Failure> {
             Ok(ControlFlow::Continue(()))
         })?;
         if let Some(text) = problem {
-            return Err(Failure {
-                text,
-                status: EXIT_ERROR,
-            });
+            return Err(Failure { text, status: EXIT_ERROR });
         }
     }
     status.total_keys = keys.len();

@@ -62,10 +62,7 @@ fn key(number: u8) -> String {
 }
 
 fn execute(applier: &mut Applier, request: Request) {
-    let command = Command {
-        request: Some(request),
-        ..Command::default()
-    };
+    let command = Command { request: Some(request), ..Command::default() };
     // Refused commands are part of a random life.
     let _ = applier.execute(&command, 1).expect("the engine works");
     applier.commit().expect("the engine works");
@@ -73,11 +70,7 @@ fn execute(applier: &mut Applier, request: Request) {
 
 fn run(applier: &mut Applier, reader: &Reader, step: &Step) {
     match *step {
-        Step::Put {
-            key: number,
-            lease,
-            bytes,
-        } => execute(
+        Step::Put { key: number, lease, bytes } => execute(
             applier,
             Request::Put(PutRequest {
                 key: key(number).into(),
@@ -94,17 +87,12 @@ fn run(applier: &mut Applier, reader: &Reader, step: &Step) {
                 prev_kv: false,
             }),
         ),
-        Step::Grant(id) => execute(
-            applier,
-            Request::LeaseGrant(LeaseGrantRequest { id, ttl: 60 * id }),
-        ),
-        Step::Revoke(id) => execute(
-            applier,
-            Request::LeaseRevoke(LeaseRevokeCommand {
-                id,
-                expired_in_term: 0,
-            }),
-        ),
+        Step::Grant(id) => {
+            execute(applier, Request::LeaseGrant(LeaseGrantRequest { id, ttl: 60 * id }))
+        }
+        Step::Revoke(id) => {
+            execute(applier, Request::LeaseRevoke(LeaseRevokeCommand { id, expired_in_term: 0 }))
+        }
         Step::Compact(part) => execute(
             applier,
             Request::Compaction(CompactionRequest {
@@ -113,9 +101,7 @@ fn run(applier: &mut Applier, reader: &Reader, step: &Step) {
             }),
         ),
         Step::Collect(records) => {
-            let _ = reader
-                .collect_garbage_step(records)
-                .expect("the engine works");
+            let _ = reader.collect_garbage_step(records).expect("the engine works");
         }
     }
 }
@@ -193,11 +179,7 @@ fn import_member(
     let member_directory = folder.join("member");
     std::fs::create_dir_all(&member_directory).expect("own folder");
     let database = BoltFile::open(file).expect("an intact file");
-    let target = Target {
-        member_directory: &member_directory,
-        wal_directory: None,
-        engine,
-    };
+    let target = Target { member_directory: &member_directory, wal_directory: None, engine };
     import(&database, member, &target, &mut |_| {}).expect("an intact file");
     verify::problems_of(folder).expect("an intact directory")
 }
@@ -237,23 +219,15 @@ fn leases_of_a_followed_cluster_have_their_whole_time() {
         metastore_store::open(engine.clone(), StoreOptions::default()).expect("an empty engine");
     let lease = LeaseGrantRequest { id: 1, ttl: 400 };
     execute(&mut applier, Request::LeaseGrant(lease));
-    let checkpoint = LeaseCheckpoint {
-        id: 1,
-        remaining_ttl: 100,
-    };
-    let checkpoint = LeaseCheckpointRequest {
-        checkpoints: vec![checkpoint],
-    };
+    let checkpoint = LeaseCheckpoint { id: 1, remaining_ttl: 100 };
+    let checkpoint = LeaseCheckpointRequest { checkpoints: vec![checkpoint] };
     execute(&mut applier, Request::LeaseCheckpoint(checkpoint));
     let folder = tempfile::tempdir().expect("temporary folder");
     let file = exported(engine, folder.path());
     let following = Some((Bytes::from_static(b"following"), Bytes::new()));
     for (following, remaining_ttl) in [(None, 100), (following, 0)] {
         let data = folder.path().join(remaining_ttl.to_string());
-        let member = NewMember {
-            following,
-            ..new_member()
-        };
+        let member = NewMember { following, ..new_member() };
         import_member(EngineKind::Memory, &file, &data, &member);
         let imported = OpenDirectory::open(&data, None).expect("an intact directory");
         let lease = imported.reader.lease(1).expect("the engine works");

@@ -52,11 +52,7 @@ impl Findings {
             return Ok(());
         }
         Err(Failure {
-            text: format!(
-                "{} problems found\n{}",
-                self.count,
-                self.problems.join("\n")
-            ),
+            text: format!("{} problems found\n{}", self.count, self.problems.join("\n")),
             status: EXIT_ERROR,
         })
     }
@@ -88,16 +84,15 @@ pub(super) fn problems_of(path: &Path) -> Result<Vec<String>, Failure> {
 fn check_file(path: &Path, findings: &mut Findings) -> Result<(), Failure> {
     match digest::check(path)? {
         DigestCheck::Right => findings.checked.push("digest: right".to_owned()),
-        DigestCheck::Absent => findings
-            .checked
-            .push("digest: none (a database, not a snapshot)".to_owned()),
+        DigestCheck::Absent => {
+            findings.checked.push("digest: none (a database, not a snapshot)".to_owned())
+        }
         DigestCheck::Wrong { .. } => findings.problem("the digest is wrong".to_owned()),
     }
     let status = status::read(path)?;
-    findings.checked.push(format!(
-        "pages: {} bytes in order; hash {:x}",
-        status.total_bytes, status.hash
-    ));
+    findings
+        .checked
+        .push(format!("pages: {} bytes in order; hash {:x}", status.total_bytes, status.hash));
     let file = BoltFile::open(path)?;
     let mut records = 0u64;
     records::scan(&file, &mut |at, tombstone, value| {
@@ -111,10 +106,7 @@ fn check_file(path: &Path, findings: &mut Findings) -> Result<(), Failure> {
         }
         Ok(())
     })?;
-    findings.checked.push(format!(
-        "history: {records} records up to revision {}",
-        status.revision
-    ));
+    findings.checked.push(format!("history: {records} records up to revision {}", status.revision));
     let members = read_members(&file)?;
     let leases = file.rows("lease")?;
     for (_, value) in &leases {
@@ -169,10 +161,7 @@ fn check_log(directory: &OpenDirectory, findings: &mut Findings) -> Result<(), F
         }
         next = entries.last().map_or(end, |entry| entry.index + 1);
     }
-    let applied = directory
-        .applied
-        .position
-        .map_or(0, |position| position.index + 1);
+    let applied = directory.applied.position.map_or(0, |position| position.index + 1);
     if applied > end || applied < first {
         findings.problem(format!(
             "the store has applied {applied} entries, the log holds those from {first} to {end}"
@@ -323,9 +312,7 @@ fn check_counts(
     };
     let counted = directory.reader.range(&all)?.count;
     if counted != live {
-        findings.problem(format!(
-            "the counted blocks say {counted} keys, there are {live}"
-        ));
+        findings.problem(format!("the counted blocks say {counted} keys, there are {live}"));
     }
     Ok(())
 }
@@ -333,12 +320,8 @@ fn check_counts(
 /// The keys of a lease are those whose newest row names it.
 fn check_attachments(directory: &OpenDirectory, findings: &mut Findings) -> Result<(), Failure> {
     let engine = directory.reader.engine();
-    let leases: BTreeSet<i64> = directory
-        .reader
-        .leases()?
-        .into_iter()
-        .map(|lease| lease.id)
-        .collect();
+    let leases: BTreeSet<i64> =
+        directory.reader.leases()?.into_iter().map(|lease| lease.id).collect();
     let mut attached = 0u64;
     let mut outcome = Ok(());
     engine.scan_rows(Table::LeaseKeys, b"", b"", &mut |row, _| {
@@ -360,15 +343,11 @@ fn check_attachments(directory: &OpenDirectory, findings: &mut Findings) -> Resu
             }
         }
         if !leases.contains(&id) {
-            findings.problem(format!(
-                "keys are attached to lease {id:016x}, which is missing"
-            ));
+            findings.problem(format!("keys are attached to lease {id:016x}, which is missing"));
         }
         ControlFlow::Continue(())
     })?;
     outcome?;
-    findings
-        .checked
-        .push(format!("leases: {} with {attached} keys", leases.len()));
+    findings.checked.push(format!("leases: {} with {attached} keys", leases.len()));
     Ok(())
 }

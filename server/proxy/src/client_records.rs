@@ -76,9 +76,7 @@ impl ClientRecords<'_> {
             return Err(format!("{endpoint:?} is insecure"));
         };
         let settings = TlsSettings {
-            trusted_ca_file: Some(self.ca_file)
-                .filter(|path| !path.is_empty())
-                .map(Into::into),
+            trusted_ca_file: Some(self.ca_file).filter(|path| !path.is_empty()).map(Into::into),
             ..TlsSettings::default()
         };
         let dialled = async {
@@ -95,8 +93,6 @@ impl ClientRecords<'_> {
                 Err(_) => Err("i/o timeout".to_owned()),
             }
         };
-        dialled
-            .await
-            .map_err(|error: String| format!("{endpoint:?} failed to dial ({error})"))
+        dialled.await.map_err(|error: String| format!("{endpoint:?} failed to dial ({error})"))
     }
 }

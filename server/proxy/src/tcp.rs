@@ -80,10 +80,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
 
 fn start(options: Options) -> io::Result<()> {
     log::init(&LogOptions::default())?;
-    tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()?
-        .block_on(serve(options))
+    tokio::runtime::Builder::new_multi_thread().enable_all().build()?.block_on(serve(options))
 }
 
 async fn serve(options: Options) -> io::Result<()> {
@@ -101,10 +98,8 @@ async fn serve(options: Options) -> io::Result<()> {
         true => &options.endpoints,
         false => &found,
     };
-    let endpoints: Vec<_> = endpoints
-        .iter()
-        .map(|endpoint| without_scheme(endpoint).to_owned())
-        .collect();
+    let endpoints: Vec<_> =
+        endpoints.iter().map(|endpoint| without_scheme(endpoint).to_owned()).collect();
     let listen = resolve(&options.listen_addr, "listen address").await?;
     for endpoint in &endpoints {
         let addresses = resolve(endpoint, "endpoint").await?;
@@ -116,10 +111,7 @@ async fn serve(options: Options) -> io::Result<()> {
         }
     }
     let listener = TcpListener::bind(&listen[..]).await?;
-    tracing::info!(
-        endpoints = endpoints.join(","),
-        "ready to proxy client requests"
-    );
+    tracing::info!(endpoints = endpoints.join(","), "ready to proxy client requests");
     init_daemon::notify_ready();
     let gateway = Arc::new(Gateway::new(endpoints, options.retry_delay));
     tokio::spawn(Arc::clone(&gateway).revive());
@@ -137,9 +129,7 @@ async fn serve(options: Options) -> io::Result<()> {
 
 /// `host:port` of an endpoint that may be a URL.
 fn without_scheme(endpoint: &str) -> &str {
-    let rest = endpoint
-        .split_once("://")
-        .map_or(endpoint, |(_, rest)| rest);
+    let rest = endpoint.split_once("://").map_or(endpoint, |(_, rest)| rest);
     rest.split_once('/').map_or(rest, |(host, _)| host)
 }
 
@@ -169,16 +159,9 @@ impl Gateway {
     fn new(addresses: Vec<String>, retry_delay: Duration) -> Self {
         let endpoints = addresses
             .into_iter()
-            .map(|address| Endpoint {
-                address,
-                is_active: AtomicBool::new(true),
-            })
+            .map(|address| Endpoint { address, is_active: AtomicBool::new(true) })
             .collect();
-        Self {
-            endpoints,
-            turn: AtomicUsize::new(0),
-            retry_delay,
-        }
+        Self { endpoints, turn: AtomicUsize::new(0), retry_delay }
     }
 
     /// The next endpoint that is not left out.
@@ -267,12 +250,9 @@ mod tests {
     fn endpoints_take_turns_without_those_that_are_left_out() {
         let addresses = ["a", "b", "c"].map(str::to_owned).to_vec();
         let gateway = Gateway::new(addresses, Duration::from_secs(1));
-        gateway.endpoints[1]
-            .is_active
-            .store(false, Ordering::Relaxed);
-        let picked: Vec<_> = (0..4)
-            .map(|_| gateway.pick().map(|endpoint| endpoint.address.as_str()))
-            .collect();
+        gateway.endpoints[1].is_active.store(false, Ordering::Relaxed);
+        let picked: Vec<_> =
+            (0..4).map(|_| gateway.pick().map(|endpoint| endpoint.address.as_str())).collect();
         assert_eq!(picked, [Some("a"), Some("c"), Some("a"), Some("c")]);
         for endpoint in &gateway.endpoints {
             endpoint.is_active.store(false, Ordering::Relaxed);

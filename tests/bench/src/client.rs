@@ -49,9 +49,7 @@ pub struct Endpoint {
 impl Endpoint {
     /// Takes `host:port`.
     pub fn new(authority: impl Into<String>) -> Self {
-        Self {
-            authority: authority.into(),
-        }
+        Self { authority: authority.into() }
     }
 
     /// `host:port` of the endpoint.
@@ -87,11 +85,7 @@ impl Endpoint {
         let mut headers = HeaderMap::with_capacity(2);
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
         headers.insert(TE, HeaderValue::from_static("trailers"));
-        Ok(Connection {
-            endpoint: self.clone(),
-            send,
-            headers,
-        })
+        Ok(Connection { endpoint: self.clone(), send, headers })
     }
 }
 
@@ -198,12 +192,7 @@ impl Connection {
             check_status(&head.headers)?;
         }
         let connection = self.clone();
-        Ok(BidiStream {
-            sender,
-            receiver,
-            buffer: BytesMut::new(),
-            _connection: connection,
-        })
+        Ok(BidiStream { sender, receiver, buffer: BytesMut::new(), _connection: connection })
     }
 
     async fn open(
@@ -299,21 +288,14 @@ fn message_length(bytes: &[u8]) -> usize {
 
 fn check_status(headers: &HeaderMap) -> Result<(), CallError> {
     let text = |name: &str| {
-        headers
-            .get(name)
-            .and_then(|value| value.to_str().ok())
-            .unwrap_or_default()
-            .to_owned()
+        headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned()
     };
     match headers.get("grpc-status") {
         Some(status) if status.as_bytes() == b"0" => Ok(()),
-        Some(_) => Err(CallError::Status {
-            code: text("grpc-status"),
-            message: text("grpc-message"),
-        }),
-        None => Err(CallError::Unexpected(
-            "an answer without a status".to_owned(),
-        )),
+        Some(_) => {
+            Err(CallError::Status { code: text("grpc-status"), message: text("grpc-message") })
+        }
+        None => Err(CallError::Unexpected("an answer without a status".to_owned())),
     }
 }
 

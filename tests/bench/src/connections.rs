@@ -73,10 +73,7 @@ pub async fn waiting(cluster: &mut Cluster) -> Result<Waiting, ServerError> {
     let rest_share = Sample::take(&pids).since(&rest).servers.as_secs_f64() / REST.as_secs_f64();
 
     let mut writer = endpoint.connect().await?;
-    let put = PutRequest {
-        key: "watched".into(),
-        ..PutRequest::default()
-    };
+    let put = PutRequest { key: "watched".into(), ..PutRequest::default() };
     let started = Instant::now();
     let _: PutResponse = writer.unary("etcdserverpb.KV/Put", &put).await?;
     until(&crowd.events, CONNECTIONS * WATCHES).await?;
@@ -87,12 +84,7 @@ pub async fn waiting(cluster: &mut Cluster) -> Result<Waiting, ServerError> {
     let started = Instant::now();
     cluster.start_again().await?;
     until(&crowd.watches, CONNECTIONS * WATCHES).await?;
-    Ok(Waiting {
-        connection_bytes,
-        rest_share,
-        event,
-        reconnect: started.elapsed(),
-    })
+    Ok(Waiting { connection_bytes, rest_share, event, reconnect: started.elapsed() })
 }
 
 async fn until(count: &AtomicUsize, wanted: usize) -> Result<(), CallError> {
@@ -123,9 +115,7 @@ async fn watch(endpoint: &Endpoint, crowd: &Crowd) -> Result<(), CallError> {
         })),
     });
     let mut connection = endpoint.connect().await?;
-    let mut stream = connection
-        .stream("etcdserverpb.Watch/Watch", create.clone())
-        .await?;
+    let mut stream = connection.stream("etcdserverpb.Watch/Watch", create.clone()).await?;
     for _ in 1..WATCHES {
         stream.send(create.clone())?;
     }
@@ -135,9 +125,7 @@ async fn watch(endpoint: &Endpoint, crowd: &Crowd) -> Result<(), CallError> {
             .receive(|message| {
                 let response = WatchResponse::decode(message).unwrap_or_default();
                 created += usize::from(response.created);
-                crowd
-                    .watches
-                    .fetch_add(usize::from(response.created), Relaxed);
+                crowd.watches.fetch_add(usize::from(response.created), Relaxed);
                 crowd.events.fetch_add(response.events.len(), Relaxed);
             })
             .await;

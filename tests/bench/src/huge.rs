@@ -54,14 +54,10 @@ pub async fn measure(
     load(&mut options, LARGE_BYTES).await?;
     found("huge-load", seconds(started.elapsed()));
     found("huge-disk", mebibytes(cluster.disk_bytes()));
-    for ((row, ..), (large, small)) in LOADS
-        .iter()
-        .zip(rates(plan, &options).await?.iter().zip(&small))
+    for ((row, ..), (large, small)) in
+        LOADS.iter().zip(rates(plan, &options).await?.iter().zip(&small))
     {
-        eprintln!(
-            "  {row}: {:.0}/s of 1 GB, {:.0}/s of 30 GB",
-            small.rate, large.rate
-        );
+        eprintln!("  {row}: {:.0}/s of 1 GB, {:.0}/s of 30 GB", small.rate, large.rate);
         found(row, Values::Number(large.rate / small.rate, "×"));
     }
 
@@ -87,10 +83,7 @@ pub async fn measure(
 /// Writes keys until the values of all their versions have so many bytes: each key twice.
 async fn load(options: &mut LoadOptions, bytes: u64) -> Result<(), ServerError> {
     let pod_bytes = pod(ObjectEncoding::Json, &mut StdRng::seed_from_u64(1)).len() as u64;
-    options.keys = KeySpace {
-        prefix: "pods/".to_owned(),
-        keys: bytes / 2 / pod_bytes,
-    };
+    options.keys = KeySpace { prefix: "pods/".to_owned(), keys: bytes / 2 / pod_bytes };
     for _ in 0..2 {
         let mut options = options.clone();
         options.operation = Operation::Fill;

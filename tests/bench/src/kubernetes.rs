@@ -47,19 +47,14 @@ pub async fn consistent_list(endpoint: &str) -> Result<Duration, CallError> {
     };
     let create = framed(RequestUnion::CreateRequest(create));
     let progress = framed(RequestUnion::ProgressRequest(WatchProgressRequest {}));
-    let mut watch = api_server
-        .stream("etcdserverpb.Watch/Watch", create)
-        .await?;
+    let mut watch = api_server.stream("etcdserverpb.Watch/Watch", create).await?;
     let mut seen = 0;
     let mut times = Vec::new();
     let mut next_request = Instant::now();
     for _ in 0..LISTS {
         put(&mut others, "registry/leases/node").await?;
         let started = Instant::now();
-        let root = RangeRequest {
-            key: "registry/pods".into(),
-            ..RangeRequest::default()
-        };
+        let root = RangeRequest { key: "registry/pods".into(), ..RangeRequest::default() };
         let answer: RangeResponse = api_server.unary("etcdserverpb.KV/Range", &root).await?;
         let wanted = answer.header.map_or(0, |header| header.revision);
         while seen < wanted {
@@ -106,9 +101,7 @@ pub async fn quiet(options: &LoadOptions) -> Result<LoadReport, CallError> {
                     ..WatchCreateRequest::default()
                 }))
             };
-            let mut stream = connection
-                .stream("etcdserverpb.Watch/Watch", create(first))
-                .await?;
+            let mut stream = connection.stream("etcdserverpb.Watch/Watch", create(first)).await?;
             for number in first + 1..first + QUIET_SHARE {
                 stream.send(create(number))?;
             }
@@ -132,27 +125,18 @@ pub async fn failover(cluster: &mut Cluster) -> Result<Duration, ServerError> {
     cluster.kill(&endpoints[0])?;
     let killed = Instant::now();
     // One that is refused for want of a leader is sent again, as clients do it.
-    while !matches!(
-        timeout(WRITE_TIMEOUT, put(&mut survivor, "failover")).await,
-        Ok(Ok(()))
-    ) {
+    while !matches!(timeout(WRITE_TIMEOUT, put(&mut survivor, "failover")).await, Ok(Ok(()))) {
         sleep(Duration::from_millis(1)).await;
     }
     Ok(killed.elapsed())
 }
 
 async fn put(connection: &mut Connection, key: &'static str) -> Result<(), CallError> {
-    let request = PutRequest {
-        key: key.into(),
-        value: "value".into(),
-        ..PutRequest::default()
-    };
+    let request = PutRequest { key: key.into(), value: "value".into(), ..PutRequest::default() };
     let _: PutResponse = connection.unary("etcdserverpb.KV/Put", &request).await?;
     Ok(())
 }
 
 fn framed(request: RequestUnion) -> bytes::Bytes {
-    frame(&WatchRequest {
-        request_union: Some(request),
-    })
+    frame(&WatchRequest { request_union: Some(request) })
 }

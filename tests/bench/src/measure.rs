@@ -89,13 +89,7 @@ pub fn resident_bytes(pid: u32) -> (u64, u64) {
         status
             .lines()
             .find_map(|line| line.strip_prefix(name))
-            .and_then(|rest| {
-                rest.trim()
-                    .trim_end_matches("kB")
-                    .trim()
-                    .parse::<u64>()
-                    .ok()
-            })
+            .and_then(|rest| rest.trim().trim_end_matches("kB").trim().parse::<u64>().ok())
             .unwrap_or_default()
             * 1024
     };
@@ -120,9 +114,7 @@ fn disk_bytes_beside(path: &Path, counted: &mut HashSet<u64>) -> u64 {
         return own;
     }
     let entries = fs::read_dir(path).into_iter().flatten().flatten();
-    own + entries
-        .map(|entry| disk_bytes_beside(&entry.path(), counted))
-        .sum::<u64>()
+    own + entries.map(|entry| disk_bytes_beside(&entry.path(), counted)).sum::<u64>()
 }
 
 fn own_cpu() -> Duration {
@@ -157,11 +149,7 @@ fn machine_cpu() -> Duration {
     let line = stat.lines().next().unwrap_or_default();
     let fields: Vec<u64> = numbers(line.split_whitespace().skip(1)).collect();
     // user, nice, system, (idle, iowait,) irq, softirq.
-    let busy = fields
-        .iter()
-        .take(3)
-        .chain(fields.iter().skip(5).take(2))
-        .sum();
+    let busy = fields.iter().take(3).chain(fields.iter().skip(5).take(2)).sum();
     ticks(busy)
 }
 
@@ -170,16 +158,11 @@ fn numbers<'text>(fields: impl Iterator<Item = &'text str>) -> impl Iterator<Ite
 }
 
 fn add_threads(pid: u32, threads: &mut BTreeMap<String, Duration>) {
-    let tasks = fs::read_dir(format!("/proc/{pid}/task"))
-        .into_iter()
-        .flatten()
-        .flatten();
+    let tasks = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
     for task in tasks {
         let name = fs::read_to_string(task.path().join("comm")).unwrap_or_default();
-        let name = name
-            .trim()
-            .trim_end_matches(|c: char| c.is_ascii_digit() || c == '-')
-            .to_owned();
+        let name =
+            name.trim().trim_end_matches(|c: char| c.is_ascii_digit() || c == '-').to_owned();
         *threads.entry(name).or_default() += stat_cpu(&task.path().join("stat"));
     }
 }
@@ -210,16 +193,9 @@ mod tests {
             std::env::temp_dir().join(format!("metastore-bench-{}", std::process::id()));
         fs::create_dir_all(directory.join("below")).unwrap();
         fs::write(directory.join("below/file"), vec![1; 100_000]).unwrap();
-        fs::File::open(directory.join("below/file"))
-            .unwrap()
-            .sync_all()
-            .unwrap();
+        fs::File::open(directory.join("below/file")).unwrap().sync_all().unwrap();
         let bytes = disk_bytes(&directory);
-        fs::hard_link(
-            directory.join("below/file"),
-            directory.join("below/second-name"),
-        )
-        .unwrap();
+        fs::hard_link(directory.join("below/file"), directory.join("below/second-name")).unwrap();
         let with_second_name = disk_bytes(&directory);
         fs::remove_dir_all(&directory).unwrap();
         assert!(bytes >= 100_000, "{bytes}");

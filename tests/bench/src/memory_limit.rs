@@ -48,8 +48,5 @@ impl Drop for MemoryLimit {
 }
 
 fn explain(error: Error) -> Error {
-    Error::new(
-        error.kind(),
-        format!("limiting the memory of a server, which needs root: {error}"),
-    )
+    Error::new(error.kind(), format!("limiting the memory of a server, which needs root: {error}"))
 }

@@ -50,10 +50,7 @@ mod tests {
     #[test]
     fn a_longer_bar_is_a_larger_factor() {
         let picture = draw(&[("puts", 2.04), ("lists", 215.3)]);
-        assert!(
-            picture.contains(">2.0 ×<") && picture.contains(">215 ×<"),
-            "{picture}"
-        );
+        assert!(picture.contains(">2.0 ×<") && picture.contains(">215 ×<"), "{picture}");
         let widths: Vec<f64> = picture
             .split("width=\"")
             .skip(1)

@@ -21,42 +21,12 @@ const PICTURE: &[(Group, &str, Metric, &str)] = &[
     (Group::One, "put-256", Metric::Rate, "writes, 256 clients"),
     (Group::One, "get-256", Metric::Rate, "reads, 256 clients"),
     (Group::One, "watch", Metric::Rate, "events to 100 watchers"),
-    (
-        Group::Large,
-        "memory",
-        Metric::Number,
-        "memory with a million keys",
-    ),
-    (
-        Group::Objects,
-        "pods-json",
-        Metric::Number,
-        "disk space for Pods",
-    ),
-    (
-        Group::Large,
-        "restart-after-kill",
-        Metric::Number,
-        "restart after a crash",
-    ),
-    (
-        Group::Kubernetes,
-        "failover",
-        Metric::Number,
-        "first write after the leader's crash",
-    ),
-    (
-        Group::Kubernetes,
-        "consistent-list",
-        Metric::Number,
-        "consistent list of an API server",
-    ),
-    (
-        Group::Large,
-        "page-1m",
-        Metric::Rate,
-        "first page of a million keys",
-    ),
+    (Group::Large, "memory", Metric::Number, "memory with a million keys"),
+    (Group::Objects, "pods-json", Metric::Number, "disk space for Pods"),
+    (Group::Large, "restart-after-kill", Metric::Number, "restart after a crash"),
+    (Group::Kubernetes, "failover", Metric::Number, "first write after the leader's crash"),
+    (Group::Kubernetes, "consistent-list", Metric::Number, "consistent list of an API server"),
+    (Group::Large, "page-1m", Metric::Rate, "first page of a million keys"),
 ];
 
 /// A page that does not exist yet.
@@ -83,10 +53,7 @@ impl Results {
 
     /// Adds an outcome to the current alternation.
     pub fn add(&mut self, side: usize, outcome: Outcome) {
-        self.sides[side]
-            .last_mut()
-            .expect("an alternation has begun")
-            .push(outcome);
+        self.sides[side].last_mut().expect("an alternation has begun").push(outcome);
     }
 
     /// The tables, in Markdown.
@@ -112,11 +79,7 @@ impl Results {
             let mut pairs = pairs.iter();
             let found = pairs.find(|pairs| pairs.group == group && pairs.row == row)?;
             let ratio = found.figure(metric)?;
-            Some(if metric == Metric::Rate {
-                ratio
-            } else {
-                1.0 / ratio
-            })
+            Some(if metric == Metric::Rate { ratio } else { 1.0 / ratio })
         };
         let rows = PICTURE.iter();
         let rows = rows
@@ -136,11 +99,7 @@ impl Results {
                 judged += 1;
                 if !holds(requirement, figure) {
                     let text = describe(requirement, Some(figure));
-                    missed.push(format!(
-                        "{}: {}: {text}",
-                        pairs.group.title(),
-                        title(pairs.row)
-                    ));
+                    missed.push(format!("{}: {}: {text}", pairs.group.title(), title(pairs.row)));
                 }
             }
         }
@@ -156,10 +115,8 @@ impl Results {
             };
             let mut threads: Vec<_> = report.threads_us.iter().collect();
             threads.sort_by(|left, right| right.1.total_cmp(left.1));
-            let list: Vec<String> = threads
-                .iter()
-                .map(|(name, time)| format!("{name} {time:.1}"))
-                .collect();
+            let list: Vec<String> =
+                threads.iter().map(|(name, time)| format!("{name} {time:.1}")).collect();
             text += &format!("{:?} {}: {}\n", outcome.group, outcome.row, list.join(", "));
         }
         text
@@ -174,9 +131,7 @@ impl Results {
         }
         let values = |side: usize, group, row| {
             let of_alternation = |outcomes: &Vec<Outcome>| {
-                let mut same = outcomes
-                    .iter()
-                    .filter(|one| one.group == group && one.row == row);
+                let mut same = outcomes.iter().filter(|one| one.group == group && one.row == row);
                 same.next().map(|outcome| outcome.values.clone())
             };
             self.sides[side].iter().map(of_alternation).collect()
@@ -194,19 +149,12 @@ impl Results {
 
 impl Pairs {
     fn is_load(&self) -> bool {
-        self.sides
-            .iter()
-            .flatten()
-            .flatten()
-            .any(|values| matches!(values, Values::Load(_)))
+        self.sides.iter().flatten().flatten().any(|values| matches!(values, Values::Load(_)))
     }
 
     /// The figures of one side, one for each alternation that has it.
     fn figures(&self, side: usize, read: impl Fn(&Values) -> Option<f64>) -> Vec<Option<f64>> {
-        self.sides[side]
-            .iter()
-            .map(|values| values.as_ref().and_then(&read))
-            .collect()
+        self.sides[side].iter().map(|values| values.as_ref().and_then(&read)).collect()
     }
 
     fn median(&self, side: usize, read: impl Fn(&Values) -> Option<f64>) -> Option<f64> {
@@ -232,8 +180,7 @@ impl Pairs {
         if metric == Metric::OwnNumber {
             return self.median(1, |values| read(metric, values));
         }
-        self.ratios(|values| read(metric, values))
-            .map(|(_, median, _)| median)
+        self.ratios(|values| read(metric, values)).map(|(_, median, _)| median)
     }
 
     fn required(&self) -> String {
@@ -256,11 +203,7 @@ fn read(metric: Metric, values: &Values) -> Option<f64> {
 }
 
 fn holds(requirement: Requirement, figure: f64) -> bool {
-    if requirement.at_least {
-        figure >= requirement.bound
-    } else {
-        figure <= requirement.bound
-    }
+    if requirement.at_least { figure >= requirement.bound } else { figure <= requirement.bound }
 }
 
 fn describe(requirement: Requirement, figure: Option<f64>) -> String {
@@ -302,9 +245,7 @@ fn load_table(rows: &[&Pairs], names: [&str; 2]) -> String {
             format!("{} / {}", figure(p50), figure(p99))
         };
         let cpu = |side| figure(load(side, |report| report.server_cpu_us));
-        let noise = [0, 1]
-            .into_iter()
-            .filter_map(|side| load(side, |report| report.foreign_share));
+        let noise = [0, 1].into_iter().filter_map(|side| load(side, |report| report.foreign_share));
         let noise = noise.fold(0.0, f64::max);
         let mark = if noise > NOISE_SHARE {
             format!(" ⚠ {:.0} %", noise * 100.0)
@@ -336,15 +277,10 @@ fn number_table(rows: &[&Pairs], names: [&str; 2]) -> String {
     let mut any = false;
     for pairs in rows.iter().filter(|pairs| !pairs.is_load()) {
         any = true;
-        let unit = pairs
-            .sides
-            .iter()
-            .flatten()
-            .flatten()
-            .find_map(|values| match values {
-                Values::Number(_, unit) => Some(*unit),
-                _ => None,
-            });
+        let unit = pairs.sides.iter().flatten().flatten().find_map(|values| match values {
+            Values::Number(_, unit) => Some(*unit),
+            _ => None,
+        });
         let value = |side| match pairs.median(side, |values| read(Metric::Number, values)) {
             Some(value) => format!("{} {}", figure(Some(value)), unit.unwrap_or_default()),
             None => "n/a".to_owned(),
@@ -364,12 +300,9 @@ fn number_table(rows: &[&Pairs], names: [&str; 2]) -> String {
 fn range(ratios: Option<(f64, f64, f64)>) -> String {
     match ratios {
         None => "n/a".to_owned(),
-        Some((lowest, median, highest)) => format!(
-            "{} ({}–{})",
-            figure(Some(median)),
-            figure(Some(lowest)),
-            figure(Some(highest))
-        ),
+        Some((lowest, median, highest)) => {
+            format!("{} ({}–{})", figure(Some(median)), figure(Some(lowest)), figure(Some(highest)))
+        }
     }
 }
 
@@ -408,11 +341,7 @@ fn median(mut values: Vec<f64>) -> Option<f64> {
 /// # Errors
 /// When the page cannot be read or written.
 pub fn write_page(page: &Path, generated: &str) -> Result<(), std::io::Error> {
-    let old = if page.exists() {
-        fs::read_to_string(page)?
-    } else {
-        NEW_PAGE.to_owned()
-    };
+    let old = if page.exists() { fs::read_to_string(page)? } else { NEW_PAGE.to_owned() };
     fs::write(page, replace_generated(&old, generated))
 }
 
@@ -436,14 +365,7 @@ mod tests {
             results.alternate();
             for (side, value) in [theirs, ours].into_iter().enumerate() {
                 let values = Values::Number(*value, "MiB");
-                results.add(
-                    side,
-                    Outcome {
-                        group: Group::Large,
-                        row: "memory",
-                        values,
-                    },
-                );
+                results.add(side, Outcome { group: Group::Large, row: "memory", values });
             }
         }
         results

@@ -136,19 +136,11 @@ pub struct Requirement {
 }
 
 const fn at_least(metric: Metric, bound: f64) -> Requirement {
-    Requirement {
-        metric,
-        at_least: true,
-        bound,
-    }
+    Requirement { metric, at_least: true, bound }
 }
 
 const fn at_most(metric: Metric, bound: f64) -> Requirement {
-    Requirement {
-        metric,
-        at_least: false,
-        bound,
-    }
+    Requirement { metric, at_least: false, bound }
 }
 
 /// Requirements on a row; empty: the row is information.
@@ -209,14 +201,7 @@ const fn row(
     spread: bool,
     quick: (bool, bool),
 ) -> LoadRow {
-    LoadRow {
-        name,
-        title,
-        operation,
-        clients,
-        spread,
-        quick,
-    }
+    LoadRow { name, title, operation, clients, spread, quick }
 }
 
 const NEVER: (bool, bool) = (false, false);
@@ -227,54 +212,12 @@ const BOTH: (bool, bool) = (true, true);
 const LOAD_ROWS: &[LoadRow] = &[
     row("put-1", "put, 1 client", Operation::Put, 1, false, BOTH),
     row("put-64", "put, 64 clients", Operation::Put, 64, false, ONE),
-    row(
-        "put-256",
-        "put, 256 clients",
-        Operation::Put,
-        256,
-        false,
-        BOTH,
-    ),
-    row(
-        "put-1000",
-        "put, 1000 clients",
-        Operation::Put,
-        1000,
-        false,
-        NEVER,
-    ),
-    row(
-        "put-256-all",
-        "put, 256 clients, on all members",
-        Operation::Put,
-        256,
-        true,
-        NEVER,
-    ),
-    row(
-        "get-1",
-        "linearizable get, 1 client",
-        Operation::Get,
-        1,
-        true,
-        NEVER,
-    ),
-    row(
-        "get-64",
-        "linearizable get, 64 clients",
-        Operation::Get,
-        64,
-        true,
-        BOTH,
-    ),
-    row(
-        "get-256",
-        "linearizable get, 256 clients",
-        Operation::Get,
-        256,
-        true,
-        NEVER,
-    ),
+    row("put-256", "put, 256 clients", Operation::Put, 256, false, BOTH),
+    row("put-1000", "put, 1000 clients", Operation::Put, 1000, false, NEVER),
+    row("put-256-all", "put, 256 clients, on all members", Operation::Put, 256, true, NEVER),
+    row("get-1", "linearizable get, 1 client", Operation::Get, 1, true, NEVER),
+    row("get-64", "linearizable get, 64 clients", Operation::Get, 64, true, BOTH),
+    row("get-256", "linearizable get, 256 clients", Operation::Get, 256, true, NEVER),
     row(
         "get-serializable-64",
         "serializable get, 64 clients",
@@ -291,30 +234,9 @@ const LOAD_ROWS: &[LoadRow] = &[
         true,
         NEVER,
     ),
-    row(
-        "txn-64",
-        "compare-and-swap, 64 clients",
-        Operation::TxnCas,
-        64,
-        false,
-        NEVER,
-    ),
-    row(
-        "txn-256",
-        "compare-and-swap, 256 clients",
-        Operation::TxnCas,
-        256,
-        false,
-        ONE,
-    ),
-    row(
-        "batch",
-        "transactions of 128 puts, 16 clients",
-        Operation::TxnPuts,
-        16,
-        false,
-        NEVER,
-    ),
+    row("txn-64", "compare-and-swap, 64 clients", Operation::TxnCas, 64, false, NEVER),
+    row("txn-256", "compare-and-swap, 256 clients", Operation::TxnCas, 256, false, ONE),
+    row("batch", "transactions of 128 puts, 16 clients", Operation::TxnPuts, 16, false, NEVER),
     row(
         "txn-mixed",
         "transactions of 4 gets to 1 put, 256 clients",
@@ -323,62 +245,17 @@ const LOAD_ROWS: &[LoadRow] = &[
         false,
         NEVER,
     ),
-    row(
-        "mixed-64",
-        "3 gets to 1 put, 64 clients",
-        Operation::Mixed,
-        64,
-        false,
-        NEVER,
-    ),
-    row(
-        "list",
-        "500-key pages of 10 000 keys, 16 clients",
-        Operation::List,
-        16,
-        true,
-        ONE,
-    ),
-    row(
-        "count",
-        "count of 10 000 keys, 8 clients",
-        Operation::Count,
-        8,
-        true,
-        NEVER,
-    ),
-    row(
-        "watch",
-        "events to 100 watchers on 10 streams",
-        Operation::Watch,
-        64,
-        true,
-        ONE,
-    ),
-    row(
-        "keep-alive-64",
-        "lease keep-alive, 64 clients",
-        Operation::KeepAlive,
-        64,
-        false,
-        ONE,
-    ),
-    row(
-        "keep-alive-256",
-        "lease keep-alive, 256 clients",
-        Operation::KeepAlive,
-        256,
-        false,
-        NEVER,
-    ),
+    row("mixed-64", "3 gets to 1 put, 64 clients", Operation::Mixed, 64, false, NEVER),
+    row("list", "500-key pages of 10 000 keys, 16 clients", Operation::List, 16, true, ONE),
+    row("count", "count of 10 000 keys, 8 clients", Operation::Count, 8, true, NEVER),
+    row("watch", "events to 100 watchers on 10 streams", Operation::Watch, 64, true, ONE),
+    row("keep-alive-64", "lease keep-alive, 64 clients", Operation::KeepAlive, 64, false, ONE),
+    row("keep-alive-256", "lease keep-alive, 256 clients", Operation::KeepAlive, 256, false, NEVER),
 ];
 
 /// The rows of the Kubernetes group, with their titles, in the order in which they are measured.
 const KUBERNETES_ROWS: &[(&str, &str)] = &[
-    (
-        "consistent-list",
-        "consistent list of an API server, from its cache",
-    ),
+    ("consistent-list", "consistent list of an API server, from its cache"),
     ("quiet", "20 puts per second beside 1000 watches"),
     ("failover", "first write after the leader was killed"),
 ];
@@ -388,10 +265,7 @@ const CONNECTION_ROWS: &[(&str, &str)] = &[
     ("connection-memory", "memory for each connection"),
     ("connection-rest", "processor time at rest"),
     ("connection-event", "from a put until all watches have it"),
-    (
-        "connection-restart",
-        "from the start after `kill -9` until all watch again",
-    ),
+    ("connection-restart", "from the start after `kill -9` until all watch again"),
 ];
 
 /// The rows of the large group, with their titles, in the order in which they are measured.
@@ -408,22 +282,13 @@ const LARGE_ROWS: &[(&str, &str)] = &[
     ("restart", "restart after SIGTERM until ready"),
     ("restart-memory", "resident memory after the restart"),
     ("restart-after-kill", "restart after SIGKILL until ready"),
-    (
-        "compaction-seconds",
-        "physical compaction of the whole history",
-    ),
-    (
-        "compaction-before",
-        "put p99 before it, at 1000 puts per second",
-    ),
+    ("compaction-seconds", "physical compaction of the whole history"),
+    ("compaction-before", "put p99 before it, at 1000 puts per second"),
     ("compaction-during", "put p99 during it"),
     ("compaction-max", "slowest put during it"),
     ("compaction-growth", "put p99 during a compaction / before"),
     ("defragment-seconds", "defragment"),
-    (
-        "defragment-before",
-        "put p99 before it, at 1000 puts per second",
-    ),
+    ("defragment-before", "put p99 before it, at 1000 puts per second"),
     ("defragment-during", "put p99 during it"),
     ("defragment-max", "slowest put during it"),
     ("defragment-growth", "put p99 during a defragment / before"),
@@ -442,17 +307,11 @@ const HUGE_ROWS: &[(&str, &str)] = &[
     ("huge-disk", "disk space"),
     ("huge-put", "puts of Pods, 64 clients, compared with 1 GB"),
     ("huge-get", "gets, 64 clients, compared with 1 GB"),
-    (
-        "huge-page",
-        "500 Pods from a random one on, 4 clients, compared with 1 GB",
-    ),
+    ("huge-page", "500 Pods from a random one on, 4 clients, compared with 1 GB"),
     ("huge-watch", "events to 100 watchers, compared with 1 GB"),
     ("huge-restart", "restart after SIGKILL until ready"),
     ("huge-join", "a new member gets everything and votes"),
-    (
-        "huge-join-before",
-        "put p99 before it, at 1000 puts per second",
-    ),
+    ("huge-join-before", "put p99 before it, at 1000 puts per second"),
     ("huge-join-during", "put p99 during it"),
     ("huge-join-max", "slowest put during it"),
     ("huge-join-growth", "put p99 during it / before"),
@@ -510,18 +369,12 @@ impl Plan {
         self.only.is_empty()
             || self.only.iter().any(|only| {
                 row == only
-                    || row
-                        .strip_prefix(only.as_str())
-                        .is_some_and(|rest| rest.starts_with('-'))
+                    || row.strip_prefix(only.as_str()).is_some_and(|rest| rest.starts_with('-'))
             })
     }
 
     fn wants_load(&self, group: Group, row: &LoadRow) -> bool {
-        let quick = if group == Group::Three {
-            row.quick.1
-        } else {
-            row.quick.0
-        };
+        let quick = if group == Group::Three { row.quick.1 } else { row.quick.0 };
         let several = group == Group::Three || row.name != "put-256-all";
         several && self.wants(row.name) && (quick || !self.quick || !self.only.is_empty())
     }
@@ -570,11 +423,7 @@ pub async fn measure_group(
             let waiting = connections::waiting(&mut cluster).await?;
             let event = waiting.event.as_secs_f64() * 1e3;
             for (row, value, unit) in [
-                (
-                    "connection-memory",
-                    waiting.connection_bytes / 1024.0,
-                    "KiB",
-                ),
+                ("connection-memory", waiting.connection_bytes / 1024.0, "KiB"),
                 ("connection-rest", waiting.rest_share * 100.0, "%"),
                 ("connection-event", event, "ms"),
                 ("connection-restart", waiting.reconnect.as_secs_f64(), "s"),
@@ -597,10 +446,7 @@ async fn measure_loads(
 ) -> Result<(), ServerError> {
     let endpoints = cluster.endpoints().await?;
     let usual = LoadOptions::new(Operation::Fill, endpoints[..1].to_vec()).keys;
-    let list = KeySpace {
-        prefix: "list/".to_owned(),
-        keys: 10_000,
-    };
+    let list = KeySpace { prefix: "list/".to_owned(), keys: 10_000 };
     for keys in [usual.clone(), list.clone()] {
         let mut options = LoadOptions::new(Operation::Fill, endpoints[..1].to_vec());
         options.keys = keys;
@@ -609,11 +455,7 @@ async fn measure_loads(
     for row in LOAD_ROWS.iter().filter(|row| plan.wants_load(group, row)) {
         // A leader may have changed since the last row.
         let endpoints = cluster.endpoints().await?;
-        let endpoints = if row.spread {
-            endpoints
-        } else {
-            endpoints[..1].to_vec()
-        };
+        let endpoints = if row.spread { endpoints } else { endpoints[..1].to_vec() };
         let mut options = LoadOptions::new(row.operation, endpoints);
         options.clients = row.clients;
         options.server_pids = cluster.pids();
@@ -662,10 +504,7 @@ async fn measure_large(
     found: &mut impl FnMut(&'static str, Values),
 ) -> Result<(), ServerError> {
     let endpoints = cluster.endpoints().await?;
-    let keys = KeySpace {
-        prefix: "large/".to_owned(),
-        keys: plan.large_keys,
-    };
+    let keys = KeySpace { prefix: "large/".to_owned(), keys: plan.large_keys };
     let mut options = LoadOptions::new(Operation::Fill, endpoints.clone());
     options.keys = keys.clone();
     options.clients = FILL_CLIENTS;
@@ -690,10 +529,7 @@ async fn measure_large(
         found(name, load(&options, plan.duration).await?);
     }
 
-    let restarts = [
-        ("restart", Signal::TERM),
-        ("restart-after-kill", Signal::KILL),
-    ];
+    let restarts = [("restart", Signal::TERM), ("restart-after-kill", Signal::KILL)];
     for (name, signal) in restarts.into_iter().filter(|(name, _)| plan.wants(name)) {
         cluster.stop(signal).await?;
         let time = cluster.start_again().await?;
@@ -706,10 +542,7 @@ async fn measure_large(
     if plan.wants("compaction-growth") || plan.wants("defragment-growth") {
         // A history to compact, and holes to defragment: a fifth of the keys once more.
         let mut again = LoadOptions::new(Operation::Fill, endpoints);
-        again.keys = KeySpace {
-            keys: (keys.keys / 5).max(1),
-            ..keys
-        };
+        again.keys = KeySpace { keys: (keys.keys / 5).max(1), ..keys };
         fill(again).await?;
         options.server_pids = cluster.pids();
         let endpoint = Endpoint::new(&options.endpoints[0]);
@@ -734,15 +567,11 @@ async fn measure_objects(
 ) -> Result<(), ServerError> {
     let endpoint = cluster.endpoints().await?.remove(0);
     let mut before = 0;
-    for (row, encoding) in [
-        ("pods-json", ObjectEncoding::Json),
-        ("pods-protobuf", ObjectEncoding::Protobuf),
-    ] {
+    for (row, encoding) in
+        [("pods-json", ObjectEncoding::Json), ("pods-protobuf", ObjectEncoding::Protobuf)]
+    {
         let mut options = LoadOptions::new(Operation::Fill, vec![endpoint.clone()]);
-        options.keys = KeySpace {
-            prefix: format!("{row}/"),
-            keys: plan.large_keys / 2,
-        };
+        options.keys = KeySpace { prefix: format!("{row}/"), keys: plan.large_keys / 2 };
         options.objects = Some(encoding);
         fill(options).await?;
         sleep(SETTLE).await;
@@ -817,26 +646,20 @@ pub(crate) async fn measure_beside(
 
 async fn compact(endpoint: &Endpoint) -> Result<(), ServerError> {
     let mut connection = endpoint.connect().await?;
-    let status: StatusResponse = connection
-        .unary("etcdserverpb.Maintenance/Status", &StatusRequest::default())
-        .await?;
+    let status: StatusResponse =
+        connection.unary("etcdserverpb.Maintenance/Status", &StatusRequest::default()).await?;
     let request = CompactionRequest {
         revision: status.header.map_or(0, |header| header.revision),
         physical: true,
     };
-    let _: CompactionResponse = connection
-        .unary("etcdserverpb.KV/Compact", &request)
-        .await?;
+    let _: CompactionResponse = connection.unary("etcdserverpb.KV/Compact", &request).await?;
     Ok(())
 }
 
 async fn defragment(endpoint: &Endpoint) -> Result<(), ServerError> {
     let mut connection = endpoint.connect().await?;
     let _: DefragmentResponse = connection
-        .unary(
-            "etcdserverpb.Maintenance/Defragment",
-            &DefragmentRequest::default(),
-        )
+        .unary("etcdserverpb.Maintenance/Defragment", &DefragmentRequest::default())
         .await?;
     Ok(())
 }
@@ -856,19 +679,12 @@ async fn load(options: &LoadOptions, duration: Duration) -> Result<Values, Serve
     let report = run_for(options, duration).await?;
     warn_of_errors(&report);
     // Without a single success there is nothing to compare.
-    Ok(if report.operations == 0 {
-        Values::Absent
-    } else {
-        Values::Load(Box::new(report))
-    })
+    Ok(if report.operations == 0 { Values::Absent } else { Values::Load(Box::new(report)) })
 }
 
 fn warn_of_errors(report: &LoadReport) {
     if let Some(error) = &report.first_error {
-        eprintln!(
-            "  {:?}: {} calls failed, first: {error}",
-            report.operation, report.errors
-        );
+        eprintln!("  {:?}: {} calls failed, first: {error}", report.operation, report.errors);
     }
 }
 
@@ -895,12 +711,7 @@ const SECOND_OPINION_ROWS: &[SecondOpinionRow] = &[
         name: "benchmark-put-256",
         title: "etcd's `benchmark put`, 256 clients",
         clients: 256,
-        arguments: &[
-            "put",
-            "--key-size=26",
-            "--key-space-size=100000",
-            "--val-size=256",
-        ],
+        arguments: &["put", "--key-size=26", "--key-space-size=100000", "--val-size=256"],
     },
     SecondOpinionRow {
         name: "benchmark-range-256",
@@ -941,10 +752,7 @@ async fn second_opinion(
             .lines()
             .find_map(|line| line.trim().strip_prefix("Requests/sec:"))
             .and_then(|rate| rate.trim().parse().ok());
-        found(
-            row.name,
-            rate.map_or(Values::Absent, |rate| Values::Number(rate, "/s")),
-        );
+        found(row.name, rate.map_or(Values::Absent, |rate| Values::Number(rate, "/s")));
     }
     Ok(())
 }

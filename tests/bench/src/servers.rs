@@ -107,11 +107,7 @@ impl Cluster {
             fs::remove_dir_all(&directory)?;
         }
         fs::create_dir_all(&directory)?;
-        let mut cluster = Self {
-            program: program.clone(),
-            directory,
-            members: Vec::new(),
-        };
+        let mut cluster = Self { program: program.clone(), directory, members: Vec::new() };
         for ports in free_ports(size * 2)?.chunks(2) {
             cluster.add_member(ports[0], ports[1])?;
         }
@@ -132,11 +128,7 @@ impl Cluster {
                 .unary("etcdserverpb.Maintenance/Status", &StatusRequest::default())
                 .await?;
             let own_id = status.header.map_or(0, |header| header.member_id);
-            let position = if status.leader == own_id {
-                0
-            } else {
-                endpoints.len()
-            };
+            let position = if status.leader == own_id { 0 } else { endpoints.len() };
             endpoints.insert(position, member.client.clone());
         }
         Ok(endpoints)
@@ -170,10 +162,7 @@ impl Cluster {
 
     /// Bytes allocated on disk for all members.
     pub fn disk_bytes(&self) -> u64 {
-        self.members
-            .iter()
-            .map(|member| measure::disk_bytes(&self.data_directory(member)))
-            .sum()
+        self.members.iter().map(|member| measure::disk_bytes(&self.data_directory(member))).sum()
     }
 
     /// Stops all members with a signal and waits until they have ended.
@@ -237,17 +226,15 @@ impl Cluster {
             peer_ur_ls: vec![format!("http://{}", self.members[index].peer)],
             is_learner: true,
         };
-        let added: MemberAddResponse = leader
-            .unary("etcdserverpb.Cluster/MemberAdd", &request)
-            .await?;
+        let added: MemberAddResponse =
+            leader.unary("etcdserverpb.Cluster/MemberAdd", &request).await?;
         let id = added.member.map_or(0, |member| member.id);
         self.spawn(index, "existing")?;
         let deadline = Instant::now() + JOIN_DEADLINE;
         let promote = MemberPromoteRequest { id };
         loop {
-            let promoted: Result<MemberPromoteResponse, CallError> = leader
-                .unary("etcdserverpb.Cluster/MemberPromote", &promote)
-                .await;
+            let promoted: Result<MemberPromoteResponse, CallError> =
+                leader.unary("etcdserverpb.Cluster/MemberPromote", &promote).await;
             match promoted {
                 Ok(_) => break,
                 // It lacks entries still.
@@ -267,9 +254,7 @@ impl Cluster {
             client: format!("127.0.0.1:{client_port}"),
             peer: format!("127.0.0.1:{peer_port}"),
             process: None,
-            memory_limit: memory_limit
-                .map(|bytes| MemoryLimit::new(&name, bytes))
-                .transpose()?,
+            memory_limit: memory_limit.map(|bytes| MemoryLimit::new(&name, bytes)).transpose()?,
             name,
         });
         Ok(())
@@ -294,23 +279,14 @@ impl Cluster {
             .map(|member| format!("{}=http://{}", member.name, member.peer))
             .collect();
         let member = &self.members[index];
-        let log = File::options()
-            .create(true)
-            .append(true)
-            .open(self.log_path(member))?;
+        let log = File::options().create(true).append(true).open(self.log_path(member))?;
         let process = Command::new(&self.program.path)
             .arg(format!("--name={}", member.name))
-            .arg(format!(
-                "--data-dir={}",
-                self.data_directory(member).display()
-            ))
+            .arg(format!("--data-dir={}", self.data_directory(member).display()))
             .arg(format!("--listen-client-urls=http://{}", member.client))
             .arg(format!("--advertise-client-urls=http://{}", member.client))
             .arg(format!("--listen-peer-urls=http://{}", member.peer))
-            .arg(format!(
-                "--initial-advertise-peer-urls=http://{}",
-                member.peer
-            ))
+            .arg(format!("--initial-advertise-peer-urls=http://{}", member.peer))
             .arg(format!("--initial-cluster={}", initial_cluster.join(",")))
             .arg(format!("--initial-cluster-state={cluster_state}"))
             .arg(format!("--quota-backend-bytes={QUOTA_BYTES}"))
@@ -376,21 +352,14 @@ impl Drop for Cluster {
 /// One linearizable read: answered only by a member that serves.
 async fn answers(endpoint: &Endpoint) -> Result<(), CallError> {
     let mut connection = endpoint.connect().await?;
-    let request = RangeRequest {
-        key: "ready".into(),
-        ..Default::default()
-    };
+    let request = RangeRequest { key: "ready".into(), ..Default::default() };
     let _: RangeResponse = connection.unary("etcdserverpb.KV/Range", &request).await?;
     Ok(())
 }
 
 /// Free ports. All are held until the last one is found, so they differ.
 fn free_ports(count: usize) -> Result<Vec<u16>, std::io::Error> {
-    let listeners: Result<Vec<_>, _> = (0..count)
-        .map(|_| TcpListener::bind("127.0.0.1:0"))
-        .collect();
-    listeners?
-        .iter()
-        .map(|listener| Ok(listener.local_addr()?.port()))
-        .collect()
+    let listeners: Result<Vec<_>, _> =
+        (0..count).map(|_| TcpListener::bind("127.0.0.1:0")).collect();
+    listeners?.iter().map(|listener| Ok(listener.local_addr()?.port())).collect()
 }

@@ -4,9 +4,8 @@
 
 use std::ops::ControlFlow;
 
-use metastore_etcd_files::format::etcd_log::EtcdLog;
 use metastore_etcd_files::format::BoltFile;
-
+use metastore_etcd_files::format::etcd_log::EtcdLog;
 
 /// Where a meta page of bbolt keeps its contents, their checksum, and the second one of them.
 const META_OFFSET: usize = 16;

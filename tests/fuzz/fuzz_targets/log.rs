@@ -9,10 +9,7 @@ use metastore_raft_log::simulation::SimulatedDisk;
 use metastore_raft_log::{LogEntry, LogIdentity, LogOptions, RaftLog};
 
 const DIRECTORY: &str = "/log";
-const IDENTITY: LogIdentity = LogIdentity {
-    cluster_id: 1,
-    member_id: 2,
-};
+const IDENTITY: LogIdentity = LogIdentity { cluster_id: 1, member_id: 2 };
 /// Head of a segment, as in `segment.rs`.
 const HEAD_BYTES: usize = 8192;
 const RECORD_HEADER_BYTES: usize = 24;
@@ -49,7 +46,8 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
         if from <= last.index {
             let mut next = from;
             while next <= last.index {
-                let entries = log.read(next, last.index + 1, 1 << 20).expect("what is there can be read");
+                let entries =
+                    log.read(next, last.index + 1, 1 << 20).expect("what is there can be read");
                 assert!(!entries.is_empty());
                 for entry in entries {
                     assert_eq!(entry.index, next);
@@ -61,11 +59,7 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     let next = state.last.map_or(0, |last| last.index.saturating_add(1));
     let term = state.last.map_or(1, |last| last.term);
     if next < u64::MAX / 2 && state.purged.is_none_or(|purged| purged.index < next) {
-        let entry = LogEntry {
-            index: next,
-            term,
-            payload: vec![7; 100].into(),
-        };
+        let entry = LogEntry { index: next, term, payload: vec![7; 100].into() };
         log.append(vec![entry], Box::new(|written| written.expect("a disk with room")));
         drop(log);
         let again = open(&disk).expect("what was opened once can be opened again");

@@ -53,15 +53,9 @@ pub fn mutated(corpus: &[&[u8]], words: &[&[u8]], mut check: impl FnMut(&[u8])) 
     for input in corpus {
         check(input);
     }
-    if let Some(seed) = std::env::var("SEED")
-        .ok()
-        .and_then(|text| text.parse().ok())
-    {
+    if let Some(seed) = std::env::var("SEED").ok().and_then(|text| text.parse().ok()) {
         let input = mutate(&mut StdRng::seed_from_u64(seed), corpus, words);
-        let _repeat = Repeat {
-            seed,
-            input: &input,
-        };
+        let _repeat = Repeat { seed, input: &input };
         return check(&input);
     }
     let limit = SEARCH.mul_f64(effort() as f64);
@@ -71,10 +65,7 @@ pub fn mutated(corpus: &[&[u8]], words: &[&[u8]], mut check: impl FnMut(&[u8])) 
     while started.elapsed() < limit {
         let seed = first.wrapping_add(count);
         let input = mutate(&mut StdRng::seed_from_u64(seed), corpus, words);
-        let repeat = Repeat {
-            seed,
-            input: &input,
-        };
+        let repeat = Repeat { seed, input: &input };
         check(&input);
         drop(repeat);
         count += 1;

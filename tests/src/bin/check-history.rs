@@ -42,11 +42,7 @@ fn main() -> ExitCode {
 fn judge(record: &str, phases: Option<&String>) -> Result<(), String> {
     let history = read_history(&read_file(record)?)?;
     let writes = history.operations.iter().filter(|o| is_write(o)).count();
-    let unknown = history
-        .operations
-        .iter()
-        .filter(|o| !is_answered(o))
-        .count();
+    let unknown = history.operations.iter().filter(|o| !is_answered(o)).count();
     if let Some(phases) = phases {
         print_phases(&history, &read_phases(&read_file(phases)?)?);
     }
@@ -82,7 +78,7 @@ fn read_history(text: &str) -> Result<History, String> {
     }
     if !is_complete {
         return Err(
-            "the record has no end: its client was killed, or saw a fault itself".to_owned(),
+            "the record has no end: its client was killed, or saw a fault itself".to_owned()
         );
     }
     Ok(history)
@@ -99,9 +95,7 @@ fn unsigned(value: &Value, key: &str) -> u64 {
 
 fn text(value: &Value, key: &str) -> Result<String, String> {
     let found = value[key].as_str();
-    found
-        .map(ToOwned::to_owned)
-        .ok_or_else(|| format!("no {key} in {value}"))
+    found.map(ToOwned::to_owned).ok_or_else(|| format!("no {key} in {value}"))
 }
 
 /// `None` for a read without an answer, which says nothing.
@@ -111,10 +105,9 @@ fn read_operation(value: &Value) -> Result<Option<Recorded>, String> {
     let succeeded = value["succeeded"].as_bool().unwrap_or(false);
     let answer = answered.then_some((succeeded, revision));
     let action = match value["action"].as_str() {
-        Some("put") => Action::Put {
-            value: unsigned(value, "value"),
-            revision: answered.then_some(revision),
-        },
+        Some("put") => {
+            Action::Put { value: unsigned(value, "value"), revision: answered.then_some(revision) }
+        }
         Some("swap") => Action::Swap {
             expected: number(value, "expected"),
             value: unsigned(value, "value"),
@@ -178,9 +171,7 @@ fn read_phases(text: &str) -> Result<Vec<Phase>, String> {
             name: parts.next()?.to_owned(),
         })
     };
-    text.lines()
-        .map(|line| read(line).ok_or_else(|| format!("no phase: {line}")))
-        .collect()
+    text.lines().map(|line| read(line).ok_or_else(|| format!("no phase: {line}"))).collect()
 }
 
 fn print_phases(history: &History, phases: &[Phase]) {
@@ -216,9 +207,7 @@ fn longest_gaps<'a, I: Iterator<Item = &'a Recorded>>(
     phases: &[&Phase],
 ) -> (f64, f64) {
     let gaps = phases.iter().map(|phase| gaps(operations(), phase));
-    gaps.fold((0.0, 0.0), |(any, worst): (f64, f64), gap| {
-        (any.max(gap.0), worst.max(gap.1))
-    })
+    gaps.fold((0.0, 0.0), |(any, worst): (f64, f64), gap| (any.max(gap.0), worst.max(gap.1)))
 }
 
 #[allow(clippy::cast_precision_loss, reason = "it is shown with two digits")]
@@ -232,18 +221,13 @@ fn seconds(nanoseconds: i64) -> f64 {
 fn gaps<'a>(operations: impl Iterator<Item = &'a Recorded>, phase: &Phase) -> (f64, f64) {
     let mut ends: BTreeMap<u32, Vec<i64>> = BTreeMap::new();
     for operation in operations {
-        ends.entry(operation.client)
-            .or_default()
-            .push(operation.end);
+        ends.entry(operation.client).or_default().push(operation.end);
     }
     let longest = |mut ends: Vec<i64>| {
         ends.retain(|end| (phase.begin..phase.end).contains(end));
         ends.extend([phase.begin, phase.end]);
         ends.sort_unstable();
-        ends.windows(2)
-            .map(|pair| pair[1] - pair[0])
-            .max()
-            .unwrap_or(0)
+        ends.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or(0)
     };
     let all = longest(ends.values().flatten().copied().collect());
     let unluckiest = ends
@@ -291,10 +275,7 @@ mod tests {
     fn gaps_are_measured_within_their_phase() {
         let history = read_history(RECORD).unwrap();
         let phases = read_phases("1000000000 9000000000 all of it").unwrap();
-        let writes = history
-            .operations
-            .iter()
-            .filter(|o| is_write(o) && is_answered(o));
+        let writes = history.operations.iter().filter(|o| is_write(o) && is_answered(o));
         // Client 0 was answered at 2 s only; the last writer is not looked at alone.
         assert_eq!(gaps(writes, &phases[0]), (6.0, 7.0));
         assert!(read_phases("1 x y").is_err());

@@ -37,16 +37,11 @@ impl Stores {
     async fn start(flags: &[&str]) -> Self {
         let builders = [Program::Etcd, subject()].map(|program| {
             let builder = MemberBuilder::new(program).flag(CHEAP);
-            flags
-                .iter()
-                .fold(builder, |builder, flag| builder.flag(*flag))
+            flags.iter().fold(builder, |builder, flag| builder.flag(*flag))
         });
         let members = Self::ready(builders).await;
         Self {
-            sessions: members
-                .iter()
-                .map(|member| Session::new(&member.endpoint()))
-                .collect(),
+            sessions: members.iter().map(|member| Session::new(&member.endpoint())).collect(),
             _members: members,
             _folder: None,
         }
@@ -88,17 +83,11 @@ impl Stores {
         let sessions = members.iter().map(|member| {
             let session = |name: &str| Session::secure(&member.address(), configs[name].clone());
             let mut first = session(names[0]);
-            first.by_certificate = names
-                .iter()
-                .map(|name| ((*name).to_owned(), session(name)))
-                .collect();
+            first.by_certificate =
+                names.iter().map(|name| ((*name).to_owned(), session(name))).collect();
             first
         });
-        Self {
-            sessions: sessions.collect(),
-            _members: members,
-            _folder: Some(folder),
-        }
+        Self { sessions: sessions.collect(), _members: members, _folder: Some(folder) }
     }
 
     /// Runs each line `who: command` on all stores; every answer must be the same.
@@ -361,11 +350,7 @@ async fn changes_of_roles_count_at_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unused_token_ends_and_a_used_one_lives_on() {
-    let member = MemberBuilder::new(subject())
-        .flag(CHEAP)
-        .flag("--auth-token-ttl=3")
-        .start()
-        .await;
+    let member = MemberBuilder::new(subject()).flag(CHEAP).flag("--auth-token-ttl=3").start().await;
     let mut session = Session::new(&member.endpoint());
     for line in USERS.lines().map(str::trim).filter(|line| !line.is_empty()) {
         session.run(line).await;
@@ -409,10 +394,7 @@ async fn tokens_and_changes_of_users_count_on_all_members() {
     assert_eq!(first.run("root: forbid role r s").await, "ok");
     let mut last = Session::new(&cluster.members[2].endpoint());
     last.tokens.clone_from(&first.tokens);
-    assert_eq!(
-        last.run("alice: get r1").await,
-        "PermissionDenied: etcdserver: permission denied"
-    );
+    assert_eq!(last.run("alice: get r1").await, "PermissionDenied: etcdserver: permission denied");
     assert_eq!(first.run("root: permit role read r s").await, "ok");
 
     // A restart forgets tokens and nothing else.
@@ -434,11 +416,7 @@ async fn tokens_and_changes_of_users_count_on_all_members() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_gets_a_snapshot_knows_the_users() {
-    let flags = [
-        CHEAP,
-        "--snapshot-count=50",
-        "--snapshot-catchup-entries=10",
-    ];
+    let flags = [CHEAP, "--snapshot-count=50", "--snapshot-catchup-entries=10"];
     let mut cluster = Cluster::start_with(subject(), 3, &flags).await;
     let leader = cluster.leader().await;
     let behind = (leader + 1) % 3;
@@ -476,11 +454,7 @@ async fn a_member_that_gets_a_snapshot_knows_the_users() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_log_holds_a_password_or_a_token() {
-    let member = MemberBuilder::new(subject())
-        .flag("--log-level=debug")
-        .flag(CHEAP)
-        .start()
-        .await;
+    let member = MemberBuilder::new(subject()).flag("--log-level=debug").flag(CHEAP).start().await;
     let mut session = Session::new(&member.endpoint());
     for line in USERS.lines().map(str::trim).filter(|line| !line.is_empty()) {
         session.run(line).await;
@@ -490,14 +464,7 @@ async fn no_log_holds_a_password_or_a_token() {
     session.run("root: user-passwd alice very-new-pw").await;
     session.run("alice: get r1").await;
     let log = member.log();
-    let mut secrets = vec![
-        "rootpw",
-        "alicepw",
-        "bobpw",
-        "very-wrong-pw",
-        "very-new-pw",
-        "$2a$",
-    ];
+    let mut secrets = vec!["rootpw", "alicepw", "bobpw", "very-wrong-pw", "very-new-pw", "$2a$"];
     let tokens: Vec<String> = session.tokens.values().cloned().collect();
     // etcd logs each request that it applies, and a login has the new token in it.
     if subject() == Program::MetaStore {
@@ -521,9 +488,7 @@ fn write_key(folder: &std::path::Path, method: &str) -> String {
             .unwrap()
             .to_string(),
         "ES256" => rcgen::KeyPair::generate().unwrap().serialize_pem(),
-        "EdDSA" => rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519)
-            .unwrap()
-            .serialize_pem(),
+        "EdDSA" => rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap().serialize_pem(),
         _ => String::from("secret"),
     };
     let path = folder.join(method);
@@ -541,11 +506,7 @@ async fn json_web_tokens_are_those_of_etcd() {
         let mut stores = Stores::start(&[&flag]).await;
         stores.run(USERS).await;
         // Each store takes the tokens of the other.
-        let tokens: Vec<_> = stores
-            .sessions
-            .iter()
-            .map(|session| session.tokens.clone())
-            .collect();
+        let tokens: Vec<_> = stores.sessions.iter().map(|session| session.tokens.clone()).collect();
         for (session, tokens) in stores.sessions.iter_mut().zip(tokens.iter().rev()) {
             session.tokens.clone_from(tokens);
         }
@@ -590,10 +551,7 @@ async fn a_member_with_the_public_key_only_checks_tokens() {
     let public = folder.path().join("public");
     let key = rcgen::KeyPair::from_pem(&std::fs::read_to_string(&private).unwrap()).unwrap();
     std::fs::write(&public, key.public_key_pem()).unwrap();
-    let checks = format!(
-        "--auth-token=jwt,sign-method=EdDSA,pub-key={}",
-        public.display()
-    );
+    let checks = format!("--auth-token=jwt,sign-method=EdDSA,pub-key={}", public.display());
     let signs = format!("--auth-token=jwt,sign-method=EdDSA,priv-key={private}");
     let mut signing = Stores::start(&[&signs]).await;
     signing.run(USERS).await;
@@ -613,8 +571,5 @@ async fn a_member_with_the_public_key_only_checks_tokens() {
             ",
         )
         .await;
-    assert_eq!(
-        checking.sessions[1].run("alice: get r1").await,
-        "ok [r1=v] 1"
-    );
+    assert_eq!(checking.sessions[1].run("alice: get r1").await, "ok [r1=v] 1");
 }

@@ -26,12 +26,7 @@ fn run(mut command: Command, input: &str, limit: Duration) -> String {
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
-    child
-        .stdin
-        .take()
-        .unwrap()
-        .write_all(input.as_bytes())
-        .unwrap();
+    child.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
     let mut out = child.stdout.take().unwrap();
     let mut err = child.stderr.take().unwrap();
     let out = std::thread::spawn(move || {
@@ -82,28 +77,19 @@ impl Control {
         let peer = member.builder().peer_url();
         names.push((peer.trim_start_matches("http://").to_owned(), "PEER".into()));
         names.push((member.address(), "ENDPOINT".into()));
-        Self {
-            endpoints: member.endpoint(),
-            names,
-            lease: "0".into(),
-        }
+        Self { endpoints: member.endpoint(), names, lease: "0".into() }
     }
 
     /// Runs one command; `{lease}` is the last granted lease.
     fn run(&mut self, line: &str, input: &str) -> String {
         let mut command = Command::new(tool("etcdctl"));
-        command
-            .arg("--endpoints")
-            .arg(&self.endpoints)
-            .arg("--command-timeout=10s");
+        command.arg("--endpoints").arg(&self.endpoints).arg("--command-timeout=10s");
         for word in line.split(' ') {
             command.arg(word.replace("{lease}", &self.lease).replace("{space}", " "));
         }
         let output = run(command, input, COMMAND_LIMIT);
         if line.starts_with("lease grant")
-            && let Some(id) = output
-                .strip_prefix("lease ")
-                .and_then(|rest| rest.split(' ').next())
+            && let Some(id) = output.strip_prefix("lease ").and_then(|rest| rest.split(' ').next())
         {
             self.lease = id.to_owned();
         }
@@ -112,9 +98,7 @@ impl Control {
 
     fn normal(&self, output: &str) -> String {
         // The client's own log has times and addresses.
-        let lines = output
-            .lines()
-            .filter(|line| !line.starts_with("{\"level\":"));
+        let lines = output.lines().filter(|line| !line.starts_with("{\"level\":"));
         let mut text: String = lines.map(|line| format!("{line}\n")).collect();
         for (value, name) in &self.names {
             text = text.replace(value, name);
@@ -193,18 +177,9 @@ const COMMANDS: &[(&str, &str)] = &[
     ("get --prefix  --min-mod-rev=4 -w json", ""),
     ("get missing -w json", ""),
     ("get --prefix a --stream", ""),
-    (
-        "txn",
-        "value(\"a\") = \"from the input\"\n\nput c yes\nget a\n\nput c no\n\n",
-    ),
-    (
-        "txn",
-        "mod(\"a\") > \"100\"\n\nput c yes\n\nput d no\nget c\n\n",
-    ),
-    (
-        "txn -w json",
-        "ver(\"a\") > \"0\"\n\ndel a --prev-kv\nget --prefix c\n\n\n\n",
-    ),
+    ("txn", "value(\"a\") = \"from the input\"\n\nput c yes\nget a\n\nput c no\n\n"),
+    ("txn", "mod(\"a\") > \"100\"\n\nput c yes\n\nput d no\nget c\n\n"),
+    ("txn -w json", "ver(\"a\") > \"0\"\n\ndel a --prev-kv\nget --prefix c\n\n\n\n"),
     ("txn", "\n\nput x 1\nput x 2\n\n\n"),
     ("del c --prev-kv", ""),
     ("del missing", ""),
@@ -407,9 +382,7 @@ fn status_fields(text: &str) -> String {
         .filter(|field| !field.contains("downgradeInfo"))
         .map(|field| match field.split_once(':') {
             Some((name, value))
-                if ["ersion", "evision", "uota", "earner"]
-                    .iter()
-                    .any(|f| name.contains(f)) =>
+                if ["ersion", "evision", "uota", "earner"].iter().any(|f| name.contains(f)) =>
             {
                 format!("{name}:{value}\n")
             }
@@ -446,9 +419,7 @@ impl Running {
     }
 
     fn line(&self) -> String {
-        self.lines
-            .recv_timeout(deadline(COMMAND_LIMIT))
-            .expect("one more line in time")
+        self.lines.recv_timeout(deadline(COMMAND_LIMIT)).expect("one more line in time")
     }
 }
 
@@ -473,14 +444,9 @@ async fn etcdctl_watches_elects_and_keeps_alive() {
     client.put("w/a", "1").await.unwrap();
     let endpoint = member.endpoint();
 
-    let watch = Running::start(etcdctl(
-        &endpoint,
-        &["watch", "--prefix", "w/", "--rev=1", "--prev-kv"],
-    ));
-    assert_eq!(
-        [watch.line(), watch.line(), watch.line()],
-        ["PUT", "w/a", "1"]
-    );
+    let watch =
+        Running::start(etcdctl(&endpoint, &["watch", "--prefix", "w/", "--rev=1", "--prev-kv"]));
+    assert_eq!([watch.line(), watch.line(), watch.line()], ["PUT", "w/a", "1"]);
     client.put("w/a", "2").await.unwrap();
     let lines: Vec<_> = (0..5).map(|_| watch.line()).collect();
     assert_eq!(lines, ["PUT", "w/a", "1", "w/a", "2"]);
@@ -503,18 +469,9 @@ async fn etcdctl_watches_elects_and_keeps_alive() {
             range_end: "seat0".into(),
             ..Default::default()
         };
-        let answer = client
-            .kv
-            .clone()
-            .range(request)
-            .await
-            .map_err(|e| e.to_string())?;
+        let answer = client.kv.clone().range(request).await.map_err(|e| e.to_string())?;
         let count = answer.into_inner().count;
-        if count == 2 {
-            Ok(())
-        } else {
-            Err(format!("{count} candidates"))
-        }
+        if count == 2 { Ok(()) } else { Err(format!("{count} candidates")) }
     })
     .await;
     // SIGINT makes etcdctl resign; then the second one leads.
@@ -526,11 +483,7 @@ async fn etcdctl_watches_elects_and_keeps_alive() {
     assert_eq!(listen.line(), "second");
     drop((elect, listen, second));
 
-    let output = run(
-        etcdctl(&endpoint, &["lease", "grant", "3"]),
-        "",
-        COMMAND_LIMIT,
-    );
+    let output = run(etcdctl(&endpoint, &["lease", "grant", "3"]), "", COMMAND_LIMIT);
     let lease = output.split_whitespace().nth(1).unwrap().to_owned();
     let alive = Running::start(etcdctl(&endpoint, &["lease", "keep-alive", &lease]));
     for _ in 0..4 {
@@ -541,13 +494,7 @@ async fn etcdctl_watches_elects_and_keeps_alive() {
     let held = Running::start(etcdctl(&endpoint, &["lock", "door"]));
     assert!(held.line().starts_with("door/"));
     let waits = Running::start(etcdctl(&endpoint, &["lock", "door"]));
-    assert!(
-        waits
-            .lines
-            .recv_timeout(Duration::from_millis(300))
-            .is_err(),
-        "two hold one lock"
-    );
+    assert!(waits.lines.recv_timeout(Duration::from_millis(300)).is_err(), "two hold one lock");
     let id = rustix::process::Pid::from_raw(i32::try_from(held.child.id()).unwrap()).unwrap();
     rustix::process::kill_process(id, rustix::process::Signal::INT).unwrap();
     assert!(waits.line().starts_with("door/"));
@@ -559,11 +506,7 @@ async fn etcdctl_mirrors_into_another_store() {
     let source = Member::start(subject()).await;
     let target = Member::start(Program::Etcd).await;
     for number in 0..50 {
-        source
-            .client()
-            .put(format!("m/{number:02}"), number.to_string())
-            .await
-            .unwrap();
+        source.client().put(format!("m/{number:02}"), number.to_string()).await.unwrap();
     }
     let _mirror = Running::start(etcdctl(
         &source.endpoint(),
@@ -576,11 +519,7 @@ async fn etcdctl_mirrors_into_another_store() {
             async move {
                 let (pair, _) = client.get(key).await.map_err(|error| error.to_string())?;
                 let value = pair.map(|pair| String::from_utf8_lossy(&pair.value).into_owned());
-                if value.as_deref() == wanted {
-                    Ok(())
-                } else {
-                    Err(format!("{key}={value:?}"))
-                }
+                if value.as_deref() == wanted { Ok(()) } else { Err(format!("{key}={value:?}")) }
             }
         })
     };
@@ -596,63 +535,25 @@ async fn etcdctl_moves_the_leader_and_sees_the_cluster() {
     let endpoints = cluster.endpoints().join(",");
     let leader = cluster.leader().await;
     let target = (leader + 1) % 3;
-    let id = cluster.members[target]
-        .client()
-        .status()
-        .await
-        .unwrap()
-        .header
-        .unwrap()
-        .member_id;
-    let output = run(
-        etcdctl(&endpoints, &["move-leader", &format!("{id:x}")]),
-        "",
-        COMMAND_LIMIT,
-    );
+    let id = cluster.members[target].client().status().await.unwrap().header.unwrap().member_id;
+    let output = run(etcdctl(&endpoints, &["move-leader", &format!("{id:x}")]), "", COMMAND_LIMIT);
     assert!(output.contains("Leadership transferred from"), "{output}");
     assert_eq!(cluster.leader().await, target);
     // A follower is asked: it is not the leader.
     let follower = cluster.members[leader].endpoint();
-    let output = run(
-        etcdctl(&follower, &["move-leader", &format!("{id:x}")]),
-        "",
-        COMMAND_LIMIT,
-    );
+    let output = run(etcdctl(&follower, &["move-leader", &format!("{id:x}")]), "", COMMAND_LIMIT);
     assert!(output.contains("no leader endpoint given"), "{output}");
 
-    let output = run(
-        etcdctl(&endpoints, &["endpoint", "health"]),
-        "",
-        COMMAND_LIMIT,
-    );
+    let output = run(etcdctl(&endpoints, &["endpoint", "health"]), "", COMMAND_LIMIT);
     assert_eq!(output.matches("is healthy").count(), 3, "{output}");
-    let output = run(
-        etcdctl(&follower, &["endpoint", "status", "--cluster"]),
-        "",
-        COMMAND_LIMIT,
-    );
-    assert_eq!(
-        output.lines().filter(|line| line.contains("3.7.3")).count(),
-        3,
-        "{output}"
-    );
-    assert_eq!(
-        output.matches(", true, false,").count(),
-        1,
-        "one leader: {output}"
-    );
+    let output = run(etcdctl(&follower, &["endpoint", "status", "--cluster"]), "", COMMAND_LIMIT);
+    assert_eq!(output.lines().filter(|line| line.contains("3.7.3")).count(), 3, "{output}");
+    assert_eq!(output.matches(", true, false,").count(), 1, "one leader: {output}");
     run(etcdctl(&endpoints, &["put", "a", "1"]), "", COMMAND_LIMIT);
     cluster.assert_equal_hashes().await;
-    let output = run(
-        etcdctl(&follower, &["endpoint", "hashkv", "--cluster"]),
-        "",
-        COMMAND_LIMIT,
-    );
-    let mut hashes: Vec<_> = output
-        .lines()
-        .filter_map(|line| line.split(", ").nth(1))
-        .map(str::to_owned)
-        .collect();
+    let output = run(etcdctl(&follower, &["endpoint", "hashkv", "--cluster"]), "", COMMAND_LIMIT);
+    let mut hashes: Vec<_> =
+        output.lines().filter_map(|line| line.split(", ").nth(1)).map(str::to_owned).collect();
     hashes.dedup();
     assert_eq!(hashes.len(), 1, "{output}");
 }
@@ -665,44 +566,18 @@ async fn etcdctl_changes_the_members() {
     let (_, id) = cluster.add_member(true).await;
     let hex = format!("{id:x}");
     let output = run(etcdctl(&endpoint, &["member", "list"]), "", COMMAND_LIMIT);
-    assert_eq!(
-        output.lines().filter(|line| line.ends_with("true")).count(),
-        1,
-        "{output}"
-    );
-    eventually(
-        "the learner is promoted",
-        Duration::from_secs(30),
-        || async {
-            let output = run(
-                etcdctl(&endpoint, &["member", "promote", &hex]),
-                "",
-                COMMAND_LIMIT,
-            );
-            if output.contains("promoted in cluster") {
-                Ok(())
-            } else {
-                Err(output)
-            }
-        },
-    )
-    .await;
-    eventually("the member is removed", Duration::from_secs(30), || async {
-        let output = run(
-            etcdctl(&endpoint, &["member", "remove", &hex]),
-            "",
-            COMMAND_LIMIT,
-        );
-        if output.contains("removed from cluster") {
-            Ok(())
-        } else {
-            Err(output)
-        }
+    assert_eq!(output.lines().filter(|line| line.ends_with("true")).count(), 1, "{output}");
+    eventually("the learner is promoted", Duration::from_secs(30), || async {
+        let output = run(etcdctl(&endpoint, &["member", "promote", &hex]), "", COMMAND_LIMIT);
+        if output.contains("promoted in cluster") { Ok(()) } else { Err(output) }
     })
     .await;
-    cluster.members[1]
-        .wait_for_exit("it was removed", Duration::from_secs(30))
-        .await;
+    eventually("the member is removed", Duration::from_secs(30), || async {
+        let output = run(etcdctl(&endpoint, &["member", "remove", &hex]), "", COMMAND_LIMIT);
+        if output.contains("removed from cluster") { Ok(()) } else { Err(output) }
+    })
+    .await;
+    cluster.members[1].wait_for_exit("it was removed", Duration::from_secs(30)).await;
     let output = run(etcdctl(&endpoint, &["put", "a", "1"]), "", COMMAND_LIMIT);
     assert!(output.starts_with("OK"), "{output}");
 }
@@ -714,11 +589,7 @@ async fn etcdctl_check_perf_passes_its_throughput() {
     let endpoint = member.endpoint();
     // It runs for a minute.
     let output = tokio::task::spawn_blocking(move || {
-        run(
-            etcdctl(&endpoint, &["check", "perf", "--load=s"]),
-            "",
-            Duration::from_secs(120),
-        )
+        run(etcdctl(&endpoint, &["check", "perf", "--load=s"]), "", Duration::from_secs(120))
     })
     .await
     .unwrap();
@@ -730,13 +601,7 @@ async fn etcdctl_check_perf_passes_its_throughput() {
 async fn go(endpoints: &str, command: &str, time: Duration, meanwhile: impl AsyncFnOnce()) {
     let mut program = Command::new(tool("clientv3-check"));
     program
-        .args([
-            "-endpoints",
-            endpoints,
-            "-duration",
-            &format!("{}s", time.as_secs()),
-            command,
-        ])
+        .args(["-endpoints", endpoints, "-duration", &format!("{}s", time.as_secs()), command])
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());
@@ -763,12 +628,7 @@ async fn go(endpoints: &str, command: &str, time: Duration, meanwhile: impl Asyn
     })
     .await
     .unwrap();
-    assert!(
-        result.0.ends_with(": 0"),
-        "clientv3-check {command}: {}: {}",
-        result.0,
-        result.1
-    );
+    assert!(result.0.ends_with(": 0"), "clientv3-check {command}: {}: {}", result.0, result.1);
     eprintln!("{}", result.1.trim());
 }
 
@@ -844,9 +704,7 @@ async fn clients_of_other_languages_work() {
     for (runner, program) in programs {
         let mut command = Command::new(client_runner(runner));
         command.args([program, &address]);
-        let output = tokio::task::spawn_blocking(move || run(command, "", GO_LIMIT))
-            .await
-            .unwrap();
+        let output = tokio::task::spawn_blocking(move || run(command, "", GO_LIMIT)).await.unwrap();
         if !output.starts_with("ok\n") {
             let _ = writeln!(failures, "{runner} {program}: {output}");
         }
@@ -859,10 +717,7 @@ async fn clients_of_other_languages_work() {
 #[ignore = "needs programs of others"]
 async fn the_examples_in_other_languages_run_as_written() {
     let member = Member::start(subject()).await;
-    let python = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/../examples/python/first_steps.py"
-    );
+    let python = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/python/first_steps.py");
     let mut failures = String::new();
     for (program, arguments) in [
         (tool("go-example"), &[][..]),
@@ -870,12 +725,8 @@ async fn the_examples_in_other_languages_run_as_written() {
         (client_runner("rust-example"), &[]),
     ] {
         let mut command = Command::new(&program);
-        command
-            .args(arguments)
-            .env("ETCDCTL_ENDPOINTS", member.endpoint());
-        let output = tokio::task::spawn_blocking(move || run(command, "", GO_LIMIT))
-            .await
-            .unwrap();
+        command.args(arguments).env("ETCDCTL_ENDPOINTS", member.endpoint());
+        let output = tokio::task::spawn_blocking(move || run(command, "", GO_LIMIT)).await.unwrap();
         if !output.ends_with("[exit status: 0]") {
             let _ = writeln!(failures, "{}: {output}", program.display());
         }
@@ -908,10 +759,7 @@ async fn clientv3_outlives_its_tokens() {
     let folder = tempfile::tempdir().unwrap();
     let secret = folder.path().join("secret");
     std::fs::write(&secret, "secret").unwrap();
-    let jwt = format!(
-        "--auth-token=jwt,sign-method=HS256,priv-key={},ttl=2s",
-        secret.display()
-    );
+    let jwt = format!("--auth-token=jwt,sign-method=HS256,priv-key={},ttl=2s", secret.display());
     for flag in ["--auth-token-ttl=1", &jwt] {
         let flags = ["--bcrypt-cost=4", flag];
         let cluster = Cluster::start_with(subject(), 1, &flags).await;

@@ -35,19 +35,14 @@ impl Case<'_> {
             .expect("etcd runs");
         let stderr = String::from_utf8_lossy(&output.stderr);
         let exit_code = output.status.code().expect("etcd ends by itself");
-        Refusal {
-            exit_code,
-            text: cause(&stderr),
-        }
+        Refusal { exit_code, text: cause(&stderr) }
     }
 
     fn ask_metastore(&self, folder: &std::path::Path) -> Refusal {
         let arguments =
             std::iter::once(OsString::from("etcd")).chain(self.arguments_with_file(folder));
-        let environment = self
-            .environment
-            .iter()
-            .map(|(k, v)| (OsString::from(k), OsString::from(v)));
+        let environment =
+            self.environment.iter().map(|(k, v)| (OsString::from(k), OsString::from(v)));
         let error = match Config::from_process(arguments, environment) {
             Err(error) => error,
             Ok(Parsed::Start { config, .. }) => match config.initial_cluster() {
@@ -61,10 +56,7 @@ impl Case<'_> {
             ConfigError::Conflict { variable } => format!("{error} {variable}"),
             ConfigError::Invalid { message } => message.clone(),
         };
-        Refusal {
-            exit_code: i32::from(error.exit_code()),
-            text,
-        }
+        Refusal { exit_code: i32::from(error.exit_code()), text }
     }
 
     fn arguments_with_file(&self, folder: &std::path::Path) -> Vec<OsString> {
@@ -88,18 +80,9 @@ fn cause(stderr: &str) -> String {
         };
         let message = line["msg"].as_str().unwrap_or_default();
         if message.starts_with("conflicting environment variable") {
-            return format!(
-                "{message} {}",
-                line["environment-variable"].as_str().unwrap_or("?")
-            );
+            return format!("{message} {}", line["environment-variable"].as_str().unwrap_or("?"));
         }
-        if [
-            "failed to verify flags",
-            "discovery failed",
-            "failed to start",
-        ]
-        .contains(&message)
-        {
+        if ["failed to verify flags", "discovery failed", "failed to start"].contains(&message) {
             return line["error"].as_str().unwrap_or_default().to_owned();
         }
     }
@@ -111,10 +94,7 @@ fn check(cases: &[Case<'_>]) {
     let mut differences = Vec::new();
     for case in cases {
         let folder = tempfile::tempdir().expect("a temporary directory");
-        let (wanted, found) = (
-            case.ask_etcd(folder.path()),
-            case.ask_metastore(folder.path()),
-        );
+        let (wanted, found) = (case.ask_etcd(folder.path()), case.ask_metastore(folder.path()));
         if wanted != found {
             differences.push(format!(
                 "{:?} {:?} {:?}\n     etcd: {wanted:?}\nmetastore: {found:?}",
@@ -126,14 +106,7 @@ fn check(cases: &[Case<'_>]) {
 }
 
 fn arguments<'a>(cases: &'a [&'a [&'a str]]) -> Vec<Case<'a>> {
-    cases
-        .iter()
-        .map(|arguments| Case {
-            environment: &[],
-            arguments,
-            file: None,
-        })
-        .collect()
+    cases.iter().map(|arguments| Case { environment: &[], arguments, file: None }).collect()
 }
 
 #[test]
@@ -183,10 +156,7 @@ fn settings_that_make_no_sense_are_refused_as_etcd_refuses_them() {
         &["--auto-compaction-mode=daily"],
         &["--auto-compaction-mode="],
         &["--discovery-token=x"],
-        &[
-            "--initial-cluster=default=http://localhost:2380",
-            "--discovery-srv=example.com",
-        ],
+        &["--initial-cluster=default=http://localhost:2380", "--discovery-srv=example.com"],
         &["--discovery-fallback=proxy"],
         &["--compact-hash-check-time=0"],
         &["--logger=capnslog"],
@@ -199,14 +169,8 @@ fn settings_that_make_no_sense_are_refused_as_etcd_refuses_them() {
         &["--tls-min-version=TLS1.3", "--tls-max-version=TLS1.2"],
         &["--tls-min-version=TLS1.3", "--cipher-suites=a"],
         &["--feature-gates=LeaseCheckpointPersist=true"],
-        &[
-            "--enable-distributed-tracing",
-            "--distributed-tracing-sampling-rate=-1",
-        ],
-        &[
-            "--enable-distributed-tracing",
-            "--distributed-tracing-sampling-rate=1000001",
-        ],
+        &["--enable-distributed-tracing", "--distributed-tracing-sampling-rate=-1"],
+        &["--enable-distributed-tracing", "--distributed-tracing-sampling-rate=1000001"],
         &["--config-file=/no/such/file"],
     ]));
 }
@@ -215,18 +179,11 @@ fn settings_that_make_no_sense_are_refused_as_etcd_refuses_them() {
 #[ignore = "needs programs of others"]
 fn contradictions_of_the_initial_cluster_are_refused_as_etcd_refuses_them() {
     // Ports that the system chooses: etcd binds before it looks at the initial cluster.
-    let listen = [
-        "--listen-peer-urls=http://127.0.0.1:0",
-        "--listen-client-urls=http://127.0.0.1:0",
-    ];
+    let listen =
+        ["--listen-peer-urls=http://127.0.0.1:0", "--listen-client-urls=http://127.0.0.1:0"];
     let advertise = "--advertise-client-urls=http://127.0.0.1:1";
     let with_listeners = |more: &[&'static str]| {
-        listen
-            .iter()
-            .chain([&advertise])
-            .chain(more)
-            .copied()
-            .collect::<Vec<_>>()
+        listen.iter().chain([&advertise]).chain(more).copied().collect::<Vec<_>>()
     };
     let cases = [
         with_listeners(&["--name=b", "--initial-cluster=a=http://localhost:2380"]),
@@ -242,10 +199,7 @@ fn contradictions_of_the_initial_cluster_are_refused_as_etcd_refuses_them() {
         with_listeners(&["--initial-cluster=default"]),
         with_listeners(&["--initial-cluster="]),
         with_listeners(&["--auto-compaction-retention=soon"]),
-        with_listeners(&[
-            "--initial-cluster-state=existing",
-            "--initial-cluster=a=http://x:1",
-        ]),
+        with_listeners(&["--initial-cluster-state=existing", "--initial-cluster=a=http://x:1"]),
     ];
     let cases: Vec<&[&str]> = cases.iter().map(Vec::as_slice).collect();
     check(&arguments(&cases));
@@ -255,26 +209,10 @@ fn contradictions_of_the_initial_cluster_are_refused_as_etcd_refuses_them() {
 #[ignore = "needs programs of others"]
 fn contradictions_of_the_environment_are_refused_as_etcd_refuses_them() {
     check(&[
-        Case {
-            environment: &[("ETCD_NAME", "x")],
-            arguments: &["--name=a"],
-            file: None,
-        },
-        Case {
-            environment: &[("ETCD_ELECTION_TIMEOUT", "soon")],
-            arguments: &[],
-            file: None,
-        },
-        Case {
-            environment: &[("ETCD_FEATURE_GATES", "x")],
-            arguments: &[],
-            file: None,
-        },
-        Case {
-            environment: &[("ETCD_HEARTBEAT_INTERVAL", "300")],
-            arguments: &[],
-            file: None,
-        },
+        Case { environment: &[("ETCD_NAME", "x")], arguments: &["--name=a"], file: None },
+        Case { environment: &[("ETCD_ELECTION_TIMEOUT", "soon")], arguments: &[], file: None },
+        Case { environment: &[("ETCD_FEATURE_GATES", "x")], arguments: &[], file: None },
+        Case { environment: &[("ETCD_HEARTBEAT_INTERVAL", "300")], arguments: &[], file: None },
     ]);
 }
 
@@ -311,11 +249,7 @@ fn wrong_files_are_refused_as_etcd_refuses_them() {
     ];
     let cases: Vec<_> = files
         .iter()
-        .map(|file| Case {
-            environment: &[],
-            arguments: &[],
-            file: Some(file),
-        })
+        .map(|file| Case { environment: &[], arguments: &[], file: Some(file) })
         .collect();
     check(&cases);
 }

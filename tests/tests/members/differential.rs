@@ -50,10 +50,7 @@ struct Stores {
 impl Stores {
     async fn start(flags: &[&str]) -> Self {
         let with = |builder: MemberBuilder, more: &[&str]| {
-            flags
-                .iter()
-                .chain(more)
-                .fold(builder, |builder, flag| builder.flag(*flag))
+            flags.iter().chain(more).fold(builder, |builder, flag| builder.flag(*flag))
         };
         let mut names = vec!["etcd"];
         let mut builders = vec![with(MemberBuilder::new(Program::Etcd), &[])];
@@ -84,11 +81,7 @@ impl Stores {
             stores.push(Store::new("in front of etcd", front.client()).await);
             members.extend([source, front]);
         }
-        Self {
-            members,
-            stores,
-            oracle_ended: false,
-        }
+        Self { members, stores, oracle_ended: false }
     }
 
     /// A compaction at exactly the revision of a transaction that deleted all keys and wrote one again loses
@@ -124,10 +117,7 @@ impl Stores {
                     self.oracle_ended = true;
                     continue;
                 }
-                panic!(
-                    "{} ended ({status}) in script: {script}",
-                    member.builder().member_name()
-                );
+                panic!("{} ended ({status}) in script: {script}", member.builder().member_name());
             }
         }
         result
@@ -138,10 +128,7 @@ impl Stores {
 /// that it does not spoil the next ones.
 async fn run_table(table: &str, flags: &[&str], lines: &[(&str, &str)]) {
     let only = std::env::var("CASE").unwrap_or_default();
-    let lines: Vec<_> = lines
-        .iter()
-        .filter(|(name, _)| name.contains(&only))
-        .collect();
+    let lines: Vec<_> = lines.iter().filter(|(name, _)| name.contains(&only)).collect();
     if lines.is_empty() {
         return;
     }
@@ -158,14 +145,9 @@ async fn run_table(table: &str, flags: &[&str], lines: &[(&str, &str)]) {
         }
         (report, differences)
     };
-    let (report, differences) = tokio::time::timeout(metastore_tests::deadline(TEST_LIMIT), run)
-        .await
-        .expect("in time");
-    assert!(
-        differences == 0,
-        "{differences} of {} lines of {table} differ:{report}",
-        lines.len()
-    );
+    let (report, differences) =
+        tokio::time::timeout(metastore_tests::deadline(TEST_LIMIT), run).await.expect("in time");
+    assert!(differences == 0, "{differences} of {} lines of {table} differ:{report}", lines.len());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -174,10 +156,7 @@ async fn a_fresh_store_answers_as_etcd() {
     // Each line needs a store without history.
     let only = std::env::var("CASE").unwrap_or_default();
     let mut report = String::new();
-    for (name, script) in tables::FRESH
-        .iter()
-        .filter(|(name, _)| name.contains(&only))
-    {
+    for (name, script) in tables::FRESH.iter().filter(|(name, _)| name.contains(&only)) {
         let mut stores = Stores::start(&[]).await;
         if let Err(difference) = stores.compare(script).await {
             let _ = writeln!(report, "\n== fresh: {name}\n{difference}");
@@ -272,12 +251,10 @@ async fn random_scripts_answer_as_etcd() {
         let script = given
             .clone()
             .unwrap_or_else(|_| random_script(&mut StdRng::seed_from_u64(seed), RANDOM_STEPS));
-        let result = tokio::time::timeout(
-            metastore_tests::deadline(TEST_LIMIT),
-            stores.compare(&script),
-        )
-        .await
-        .unwrap_or_else(|_| panic!("SEED={seed} hangs: {script}"));
+        let result =
+            tokio::time::timeout(metastore_tests::deadline(TEST_LIMIT), stores.compare(&script))
+                .await
+                .unwrap_or_else(|_| panic!("SEED={seed} hangs: {script}"));
         runs += 1;
         if stores.oracle_ended {
             // Nothing to compare with: the script proves nothing, and says so above.
@@ -295,12 +272,6 @@ async fn random_scripts_answer_as_etcd() {
     }
     // Their logs add nothing to the answers.
     drop(stores);
-    let _ = writeln!(
-        std::io::stderr(),
-        "{runs} random scripts of {RANDOM_STEPS} steps"
-    );
-    assert!(
-        differences == 0,
-        "{differences} of {runs} scripts differ:{report}"
-    );
+    let _ = writeln!(std::io::stderr(), "{runs} random scripts of {RANDOM_STEPS} steps");
+    assert!(differences == 0, "{differences} of {runs} scripts differ:{report}");
 }

@@ -53,20 +53,13 @@ async fn grant(client: &Client, id: i64, ttl: i64) {
 }
 
 async fn put_with_lease(client: &Client, key: impl Into<Bytes>, lease: i64) {
-    let request = pb::PutRequest {
-        key: key.into(),
-        value: "value".into(),
-        lease,
-        ..Default::default()
-    };
+    let request =
+        pb::PutRequest { key: key.into(), value: "value".into(), lease, ..Default::default() };
     client.kv.clone().put(request).await.unwrap();
 }
 
 async fn compact(client: &Client, revision: i64) {
-    let request = pb::CompactionRequest {
-        revision,
-        physical: true,
-    };
+    let request = pb::CompactionRequest { revision, physical: true };
     client.kv.clone().compact(request).await.unwrap();
 }
 
@@ -90,31 +83,23 @@ async fn assert_equal(source: &Client, copy: &Client) {
     // etcd 3.5 does not say of which revision the newest hash is.
     let revision = source.status().await.unwrap().header.unwrap().revision;
     let theirs = source.hash_kv(revision).await.unwrap();
-    eventually(
-        "the copy has the hash of the source",
-        FOLLOW_LIMIT,
-        || async {
-            let ours = copy.hash_kv(revision).await;
-            let ours = ours.map_err(|status| status.to_string())?;
-            let key = |hash: &pb::HashKvResponse| (hash.hash, hash.compact_revision);
-            match key(&ours) == key(&theirs) {
-                true => Ok(()),
-                false => Err(format!("{ours:?} instead of {theirs:?}")),
-            }
-        },
-    )
+    eventually("the copy has the hash of the source", FOLLOW_LIMIT, || async {
+        let ours = copy.hash_kv(revision).await;
+        let ours = ours.map_err(|status| status.to_string())?;
+        let key = |hash: &pb::HashKvResponse| (hash.hash, hash.compact_revision);
+        match key(&ours) == key(&theirs) {
+            true => Ok(()),
+            false => Err(format!("{ours:?} instead of {theirs:?}")),
+        }
+    })
     .await;
-    eventually(
-        "the copy has the leases of the source",
-        FOLLOW_LIMIT,
-        || async {
-            let (theirs, ours) = (leases(source).await, leases(copy).await);
-            match ours == theirs {
-                true => Ok(()),
-                false => Err(format!("{ours:?} instead of {theirs:?}")),
-            }
-        },
-    )
+    eventually("the copy has the leases of the source", FOLLOW_LIMIT, || async {
+        let (theirs, ours) = (leases(source).await, leases(copy).await);
+        match ours == theirs {
+            true => Ok(()),
+            false => Err(format!("{ours:?} instead of {theirs:?}")),
+        }
+    })
     .await;
 }
 
@@ -127,9 +112,7 @@ async fn a_copy_has_everything_and_keeps_up_through_restarts_on_both_sides() {
         grant(&etcd, 7, 600).await;
         put_with_lease(&etcd, "leased", 7).await;
         for number in 0..50 {
-            etcd.put(format!("key{}", number % 7), format!("{number}"))
-                .await
-                .unwrap();
+            etcd.put(format!("key{}", number % 7), format!("{number}")).await.unwrap();
         }
 
         let mut cluster = follower_of(&source).await;
@@ -187,10 +170,7 @@ async fn what_clients_change_in_front_of_etcd_is_done_there_and_seen_here() {
             // Without asking the source again: one's own write is there at once.
             let (pair, _) = client.get_serializable(key.clone()).await.unwrap();
             assert_eq!(pair.unwrap().mod_revision, revision);
-            assert_eq!(
-                etcd.get(key).await.unwrap().0.unwrap().mod_revision,
-                revision
-            );
+            assert_eq!(etcd.get(key).await.unwrap().0.unwrap().mod_revision, revision);
         }
         // A linearizable read sees writes that went there directly.
         let revision = etcd.put("other", "value").await.unwrap();
@@ -287,9 +267,7 @@ async fn fail_during_takeover(delay: Duration, victim: &str) {
     let endpoint = cluster.members[leader].endpoint();
     let takeover = std::thread::spawn(move || {
         let mut command = control();
-        command
-            .arg(format!("--endpoints={endpoint}"))
-            .arg("takeover");
+        command.arg(format!("--endpoints={endpoint}")).arg("takeover");
         command.output().unwrap()
     });
     tokio::time::sleep(delay).await;
@@ -306,10 +284,7 @@ async fn fail_during_takeover(delay: Duration, victim: &str) {
         }
     }
     let first = takeover.join().unwrap();
-    eprintln!(
-        "{}",
-        String::from_utf8_lossy(&[first.stdout, first.stderr].concat())
-    );
+    eprintln!("{}", String::from_utf8_lossy(&[first.stdout, first.stderr].concat()));
     load.progress(100, "writes go on").await;
     cluster.restart_all().await;
     eventually("the cluster is taken over", FOLLOW_LIMIT, || async {
@@ -339,9 +314,7 @@ async fn a_revision_of_many_megabytes_is_followed() {
         let etcd = source.client();
         let cluster = follower_of(&source).await;
         let name = "n".repeat(250);
-        let keys: Vec<String> = (0..KEYS)
-            .map(|number| format!("big/{number}/{name}"))
-            .collect();
+        let keys: Vec<String> = (0..KEYS).map(|number| format!("big/{number}/{name}")).collect();
         for keys in keys.chunks(5000) {
             let put = |key: &String| pb::RequestOp {
                 request: Some(pb::request_op::Request::RequestPut(pb::PutRequest {
@@ -349,10 +322,8 @@ async fn a_revision_of_many_megabytes_is_followed() {
                     ..Default::default()
                 })),
             };
-            let request = pb::TxnRequest {
-                success: keys.iter().map(put).collect(),
-                ..Default::default()
-            };
+            let request =
+                pb::TxnRequest { success: keys.iter().map(put).collect(), ..Default::default() };
             etcd.kv.clone().txn(request).await.unwrap();
         }
         let delete = pb::DeleteRangeRequest {
@@ -404,9 +375,7 @@ async fn only_one_copy_takes_the_place_of_a_cluster_and_none_is_made_after_it() 
         let takeovers = endpoints.clone().map(|endpoint| {
             std::thread::spawn(move || {
                 let mut command = control();
-                command
-                    .arg(format!("--endpoints={endpoint}"))
-                    .arg("takeover");
+                command.arg(format!("--endpoints={endpoint}")).arg("takeover");
                 command.output().unwrap().status.success()
             })
         });
@@ -425,10 +394,7 @@ async fn only_one_copy_takes_the_place_of_a_cluster_and_none_is_made_after_it() 
         let late = MemberBuilder::new(Program::MetaStore)
             .flag(format!("--follow-endpoints={}", source.endpoint()));
         let (status, log) = late.run_to_end().await;
-        assert!(
-            !status.success() && log.contains("has the alarm CORRUPT"),
-            "{log}"
-        );
+        assert!(!status.success() && log.contains("has the alarm CORRUPT"), "{log}");
     })
     .await;
 }
@@ -462,15 +428,9 @@ async fn users_and_their_rights_are_those_of_the_source() {
     within(TEST_LIMIT, async {
         let source = Member::start(Program::Etcd).await;
         let run = |endpoint: String, arguments: &[&str]| {
-            let output = control()
-                .arg(format!("--endpoints={endpoint}"))
-                .args(arguments)
-                .output()
-                .unwrap();
-            (
-                output.status.success(),
-                String::from_utf8_lossy(&output.stderr).into_owned(),
-            )
+            let output =
+                control().arg(format!("--endpoints={endpoint}")).args(arguments).output().unwrap();
+            (output.status.success(), String::from_utf8_lossy(&output.stderr).into_owned())
         };
         let there = |arguments: &[&str]| {
             let (succeeded, text) = run(source.endpoint(), arguments);
@@ -480,14 +440,7 @@ async fn users_and_their_rights_are_those_of_the_source() {
         there(&["user", "grant-role", "root", "root"]);
         there(&["user", "add", "alice:apple"]);
         there(&["role", "add", "fruit"]);
-        there(&[
-            "role",
-            "grant-permission",
-            "fruit",
-            "readwrite",
-            "fruit/",
-            "--prefix",
-        ]);
+        there(&["role", "grant-permission", "fruit", "readwrite", "fruit/", "--prefix"]);
         there(&["user", "grant-role", "alice", "fruit"]);
         there(&["auth", "enable"]);
 
@@ -504,19 +457,13 @@ async fn users_and_their_rights_are_those_of_the_source() {
         let endpoint = cluster.members[0].endpoint();
         let here = |arguments: &[&str]| run(endpoint.clone(), arguments);
         let (alice, root) = ("--user=alice:apple", "--user=root:secret");
-        assert_eq!(
-            here(&[alice, "put", "fruit/plum", "1"]),
-            (true, String::new())
-        );
+        assert_eq!(here(&[alice, "put", "fruit/plum", "1"]), (true, String::new()));
         let denied = here(&[alice, "put", "meat", "1"]);
         assert!(denied.1.contains("permission denied"), "{denied:?}");
         let anonymous = here(&["put", "fruit/plum", "1"]);
         assert!(anonymous.1.contains("user name is empty"), "{anonymous:?}");
         // Through the copy, and past it.
-        assert_eq!(
-            here(&[root, "user", "add", "bob:bean"]),
-            (true, String::new())
-        );
+        assert_eq!(here(&[root, "user", "add", "bob:bean"]), (true, String::new()));
         there(&[root, "user", "grant-role", "bob", "fruit"]);
         let bob = "--user=bob:bean";
         eventually("bob may write", FOLLOW_LIMIT, || async {
@@ -757,10 +704,7 @@ async fn a_new_etcd_decides_again_while_clients_go_on() {
             })
         };
         // Copying takes one revision after the other.
-        let options = LoadOptions {
-            pause: Duration::from_millis(250),
-            ..LoadOptions::default()
-        };
+        let options = LoadOptions { pause: Duration::from_millis(250), ..LoadOptions::default() };
         let load = Load::start(cluster.endpoints(), options);
         load.progress(50, "the load runs").await;
 
@@ -768,15 +712,9 @@ async fn a_new_etcd_decides_again_while_clients_go_on() {
         let source = etcd_from_snapshot(&cluster, folder.path());
         let refused = metastorectl(&cluster, &["give-back"]);
         let text = String::from_utf8_lossy(&refused.stderr).into_owned();
-        assert!(
-            text.contains("was started without --follow-endpoints"),
-            "{text}"
-        );
+        assert!(text.contains("was started without --follow-endpoints"), "{text}");
         for member in &mut cluster.members {
-            member.add_flag(&format!(
-                "--follow-endpoints=http://{}",
-                source.client_address()
-            ));
+            member.add_flag(&format!("--follow-endpoints=http://{}", source.client_address()));
             member.terminate().await;
             member.restart().await;
         }
@@ -789,11 +727,7 @@ async fn a_new_etcd_decides_again_while_clients_go_on() {
         let source = give_back(&cluster, source).await;
         let etcd = source.client();
         load.progress(50, "the load goes on in front of etcd").await;
-        let revision = cluster.members[1]
-            .client()
-            .put("after", "value")
-            .await
-            .unwrap();
+        let revision = cluster.members[1].client().put("after", "value").await.unwrap();
         let found = etcd.get("after").await.unwrap().0.unwrap();
         assert_eq!(found.mod_revision, revision);
         for client in cluster.clients() {
@@ -840,10 +774,7 @@ async fn what_a_new_etcd_lacks_is_copied_or_refused() {
         let source = etcd_from_snapshot(&cluster, folder.path());
         let revision = client.status().await.unwrap().header.unwrap().revision;
         let member = &mut cluster.members[0];
-        member.add_flag(&format!(
-            "--follow-endpoints=http://{}",
-            source.client_address()
-        ));
+        member.add_flag(&format!("--follow-endpoints=http://{}", source.client_address()));
         member.terminate().await;
         member.restart().await;
         let client = member.client();
@@ -903,20 +834,14 @@ async fn all_answers_have_the_term_of_the_followed_cluster() {
         }
         let cluster = follower_of(&source).await;
         let client = cluster.members[0].client();
-        let create = pb::WatchCreateRequest {
-            key: "key".into(),
-            ..Default::default()
-        };
+        let create = pb::WatchCreateRequest { key: "key".into(), ..Default::default() };
         let create = pb::WatchRequest {
             request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)),
         };
         let requests = futures::stream::iter([create]).chain(futures::stream::pending());
         let watch = client.watch.clone().watch(requests).await.unwrap();
         let created = watch.into_inner().message().await.unwrap().unwrap();
-        let put = pb::PutRequest {
-            key: "key".into(),
-            ..Default::default()
-        };
+        let put = pb::PutRequest { key: "key".into(), ..Default::default() };
         let put = client.kv.clone().put(put).await.unwrap().into_inner();
         let term = put.header.unwrap().raft_term;
         assert!(term >= 5, "{term}");

@@ -32,12 +32,7 @@ pub async fn within(test: impl Future<Output = ()>) {
 /// The oracle and the store under test, with the same flags.
 async fn both(flags: &[&str]) -> [Member; 2] {
     let mut members = [Program::Etcd, subject()].map(|program| {
-        flags
-            .iter()
-            .fold(MemberBuilder::new(program), |builder, flag| {
-                builder.flag(*flag)
-            })
-            .spawn()
+        flags.iter().fold(MemberBuilder::new(program), |builder, flag| builder.flag(*flag)).spawn()
     });
     for member in &mut members {
         member.ready().await;

@@ -33,11 +33,8 @@ async fn alarm(
     action: AlarmAction,
     alarm: pb::AlarmMember,
 ) -> Vec<pb::AlarmMember> {
-    let request = pb::AlarmRequest {
-        action: action as i32,
-        member_id: alarm.member_id,
-        alarm: alarm.alarm,
-    };
+    let request =
+        pb::AlarmRequest { action: action as i32, member_id: alarm.member_id, alarm: alarm.alarm };
     let answer = client.maintenance.clone().alarm(request).await.unwrap();
     answer.into_inner().alarms
 }
@@ -53,10 +50,7 @@ async fn disarm_all(client: &Client) {
 }
 
 async fn compact(client: &Client, revision: i64) {
-    let request = pb::CompactionRequest {
-        revision,
-        physical: true,
-    };
+    let request = pb::CompactionRequest { revision, physical: true };
     client.kv.clone().compact(request).await.unwrap();
 }
 
@@ -124,16 +118,10 @@ async fn a_full_store_raises_an_alarm_that_survives_a_restart_and_is_disarmed_af
         })
         .await;
         assert_eq!(refused.code(), Code::ResourceExhausted);
-        assert_eq!(
-            refused.message(),
-            "etcdserver: mvcc: database space exceeded"
-        );
+        assert_eq!(refused.message(), "etcdserver: mvcc: database space exceeded");
         let status = client.status().await.unwrap();
         let own = status.header.unwrap().member_id;
-        let raised = pb::AlarmMember {
-            member_id: own,
-            alarm: AlarmType::Nospace as i32,
-        };
+        let raised = pb::AlarmMember { member_id: own, alarm: AlarmType::Nospace as i32 };
         assert_eq!(alarms(&client).await, [raised]);
         assert_eq!(status.errors.len(), 1);
         assert!(status.errors[0].contains("alarm:NOSPACE"), "{status:?}");
@@ -223,10 +211,7 @@ async fn defragmentation_gives_space_back_while_the_member_serves() {
         let member = Member::start(subject()).await;
         let client = member.client();
         let empty = client.status().await.unwrap();
-        assert!(
-            empty.db_size < 100_000,
-            "an empty store is small: {empty:?}"
-        );
+        assert!(empty.db_size < 100_000, "an empty store is small: {empty:?}");
         for number in 0..200 {
             // Text that does not compress, so that the files are as large as the values.
             let value: Vec<u8> = std::iter::repeat_with(rand::random).take(50_000).collect();
@@ -234,20 +219,14 @@ async fn defragmentation_gives_space_back_while_the_member_serves() {
         }
         let full = client.status().await.unwrap();
         assert!(full.db_size > 9_000_000, "{full:?}");
-        let request = pb::DeleteRangeRequest {
-            key: "key-".into(),
-            range_end: "key.".into(),
-            prev_kv: false,
-        };
+        let request =
+            pb::DeleteRangeRequest { key: "key-".into(), range_end: "key.".into(), prev_kv: false };
         client.kv.clone().delete_range(request).await.unwrap();
         let (_, revision) = client.get("key-1").await.unwrap();
         compact(&client, revision).await;
         let compacted = client.status().await.unwrap();
         assert!(compacted.db_size_in_use < 1_000_000, "{compacted:?}");
-        assert!(
-            compacted.db_size >= compacted.db_size_in_use,
-            "{compacted:?}"
-        );
+        assert!(compacted.db_size >= compacted.db_size_in_use, "{compacted:?}");
         let writer = client.clone();
         let writes = async {
             let mut written = 0;
@@ -290,10 +269,7 @@ async fn small_values_leave_nothing_to_give_back_after_a_defragmentation() {
             let operations = (0..100).map(|number| pb::RequestOp {
                 request: Some(pb::request_op::Request::RequestPut(put(number))),
             });
-            let request = pb::TxnRequest {
-                success: operations.collect(),
-                ..Default::default()
-            };
+            let request = pb::TxnRequest { success: operations.collect(), ..Default::default() };
             client.kv.clone().txn(request).await.unwrap();
         }
         defragment(&client).await;
@@ -309,10 +285,8 @@ async fn small_values_leave_nothing_to_give_back_after_a_defragmentation() {
 async fn a_defragmentation_gives_back_what_a_snapshot_for_followers_holds() {
     // Whether there is one, and where, is our own business.
     within(async {
-        let member = MemberBuilder::new(Program::MetaStore)
-            .flag("--snapshot-count=30")
-            .start()
-            .await;
+        let member =
+            MemberBuilder::new(Program::MetaStore).flag("--snapshot-count=30").start().await;
         let client = member.client();
         let snapshots = member.data_folder().join("member/snapshot");
         let held_bytes = || bytes_in_folders_of(&snapshots);
@@ -320,9 +294,7 @@ async fn a_defragmentation_gives_back_what_a_snapshot_for_followers_holds() {
             let value: Vec<u8> = std::iter::repeat_with(rand::random).take(1 << 20).collect();
             client.put("key", value).await.unwrap();
             let held = held_bytes();
-            (held > 20 << 20)
-                .then_some(())
-                .ok_or(format!("{held} bytes"))
+            (held > 20 << 20).then_some(()).ok_or(format!("{held} bytes"))
         })
         .await;
         let (_, revision) = client.get("key").await.unwrap();
@@ -330,9 +302,7 @@ async fn a_defragmentation_gives_back_what_a_snapshot_for_followers_holds() {
         defragment(&client).await;
         eventually("the snapshot is a new one", PATIENCE, || async {
             let held = held_bytes();
-            (held < 5 << 20)
-                .then_some(())
-                .ok_or(format!("{held} bytes"))
+            (held < 5 << 20).then_some(()).ok_or(format!("{held} bytes"))
         })
         .await;
     })
@@ -348,9 +318,7 @@ async fn a_start_says_why_it_does_not_defragment() {
             .await;
         eventually("the reason is logged", PATIENCE, || async {
             let log = member.log();
-            log.contains("Skipping defragmentation")
-                .then_some(())
-                .ok_or("not yet".to_owned())
+            log.contains("Skipping defragmentation").then_some(()).ok_or("not yet".to_owned())
         })
         .await;
     })
@@ -363,24 +331,15 @@ async fn a_store_compacts_itself_after_the_retention() {
         let cluster = Cluster::start_with(
             subject(),
             3,
-            &[
-                "--auto-compaction-mode=periodic",
-                "--auto-compaction-retention=1s",
-            ],
+            &["--auto-compaction-mode=periodic", "--auto-compaction-retention=1s"],
         )
         .await;
         let client = cluster.members[0].client();
         let first = client.put("a", "0").await.unwrap();
         eventually("the first value is compacted", PATIENCE, || async {
-            client
-                .put("a", "more")
-                .await
-                .map_err(|error| error.to_string())?;
-            let request = pb::RangeRequest {
-                key: "a".into(),
-                revision: first,
-                ..Default::default()
-            };
+            client.put("a", "more").await.map_err(|error| error.to_string())?;
+            let request =
+                pb::RangeRequest { key: "a".into(), revision: first, ..Default::default() };
             match client.kv.clone().range(request).await {
                 Err(status) if status.message().contains("compacted") => Ok(()),
                 other => Err(format!("{other:?}")),
@@ -429,30 +388,18 @@ async fn cluster_with_damaged_member(flags: &[&str]) -> (Cluster, usize, u64) {
     }
     let index = (cluster.leader().await + 1) % 3;
     let damaged = &mut cluster.members[index];
-    let id = damaged
-        .client()
-        .status()
-        .await
-        .unwrap()
-        .header
-        .unwrap()
-        .member_id;
+    let id = damaged.client().status().await.unwrap().header.unwrap().member_id;
     damaged.terminate().await;
     damage(damaged.data_folder());
     (cluster, index, id)
 }
 
 async fn is_named_corrupt(cluster: &Cluster, id: u64) {
-    let corrupt = pb::AlarmMember {
-        member_id: id,
-        alarm: AlarmType::Corrupt as i32,
-    };
+    let corrupt = pb::AlarmMember { member_id: id, alarm: AlarmType::Corrupt as i32 };
     let client = cluster.members[cluster.leader().await].client();
     eventually("the damaged member is named", PATIENCE, || async {
         let raised = alarms(&client).await;
-        (raised == [corrupt])
-            .then_some(())
-            .ok_or(format!("{raised:?}"))
+        (raised == [corrupt]).then_some(()).ok_or(format!("{raised:?}"))
     })
     .await;
     for client in cluster.clients() {
@@ -470,10 +417,7 @@ async fn a_member_with_other_data_is_named_by_the_periodic_check_and_does_not_st
         cluster.members[index].restart().await;
         is_named_corrupt(&cluster, id).await;
         let (line, body) = http_get(&cluster.members[(index + 1) % 3], "/health");
-        assert!(
-            line.contains("503") && body.contains("ALARM CORRUPT"),
-            "{line} {body}"
-        );
+        assert!(line.contains("503") && body.contains("ALARM CORRUPT"), "{line} {body}");
 
         let damaged = &mut cluster.members[index];
         damaged.terminate().await;
@@ -490,10 +434,7 @@ async fn a_member_with_other_data_is_named_by_the_periodic_check_and_does_not_st
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_with_other_data_is_named_after_a_compaction() {
     within(async {
-        let flags = [
-            "--feature-gates=CompactHashCheck=true",
-            "--compact-hash-check-time=500ms",
-        ];
+        let flags = ["--feature-gates=CompactHashCheck=true", "--compact-hash-check-time=500ms"];
         let (mut cluster, index, id) = cluster_with_damaged_member(&flags).await;
         cluster.members[index].restart().await;
         let client = cluster.members[index].client();
@@ -522,24 +463,16 @@ async fn a_healthy_cluster_passes_every_comparison() {
                 .log()
                 .contains("initial corruption checking passed; no corruption")
         );
-        eventually(
-            "the data after a compaction was compared",
-            PATIENCE,
-            || async {
-                let revision = client
-                    .put("a", "1")
-                    .await
-                    .map_err(|error| error.to_string())?;
-                compact(&client, revision).await;
-                tokio::time::sleep(Duration::from_millis(300)).await;
-                let checked = cluster.members.iter().any(|member| {
-                    member
-                        .log()
-                        .contains("successfully checked hash on whole cluster")
-                });
-                checked.then_some(()).ok_or("not yet".to_owned())
-            },
-        )
+        eventually("the data after a compaction was compared", PATIENCE, || async {
+            let revision = client.put("a", "1").await.map_err(|error| error.to_string())?;
+            compact(&client, revision).await;
+            tokio::time::sleep(Duration::from_millis(300)).await;
+            let checked = cluster
+                .members
+                .iter()
+                .any(|member| member.log().contains("successfully checked hash on whole cluster"));
+            checked.then_some(()).ok_or("not yet".to_owned())
+        })
         .await;
         assert_eq!(alarms(&client).await, []);
         cluster.assert_equal_hashes().await;
@@ -552,10 +485,7 @@ async fn downgrade(
     action: pb::downgrade_request::DowngradeAction,
     version: &str,
 ) -> pb::DowngradeResponse {
-    let request = pb::DowngradeRequest {
-        action: action as i32,
-        version: version.into(),
-    };
+    let request = pb::DowngradeRequest { action: action as i32, version: version.into() };
     let answer = client.maintenance.clone().downgrade(request).await;
     answer.unwrap().into_inner()
 }
@@ -597,13 +527,8 @@ async fn a_downgrade_lowers_the_cluster_version_and_its_cancellation_raises_it()
         assert!(info.enabled);
         assert_eq!(info.target_version, "3.6.0");
         // A copy of the store says so too, so that the older program takes it.
-        let mut copy = client
-            .maintenance
-            .clone()
-            .snapshot(pb::SnapshotRequest {})
-            .await
-            .unwrap()
-            .into_inner();
+        let mut copy =
+            client.maintenance.clone().snapshot(pb::SnapshotRequest {}).await.unwrap().into_inner();
         let first = copy.message().await.unwrap().unwrap();
         assert_eq!(first.version, "3.6.0");
         drop(copy);
@@ -623,11 +548,7 @@ async fn tiny_snapshot_settings_work() {
         let client = cluster.members[0].client();
         let down = (cluster.leader().await + 1) % 3;
         cluster.members[down].terminate().await;
-        let other = if down == 0 {
-            cluster.members[1].client()
-        } else {
-            client
-        };
+        let other = if down == 0 { cluster.members[1].client() } else { client };
         for number in 0..50 {
             other.put(format!("key-{number}"), "value").await.unwrap();
         }

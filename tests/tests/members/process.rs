@@ -47,9 +47,7 @@ async fn the_init_daemon_is_told_when_a_member_is_ready() {
             let folder = tempfile::tempdir().unwrap();
             let path = folder.path().join("notify");
             let daemon = std::os::unix::net::UnixDatagram::bind(&path).unwrap();
-            daemon
-                .set_read_timeout(Some(deadline(Duration::from_secs(10))))
-                .unwrap();
+            daemon.set_read_timeout(Some(deadline(Duration::from_secs(10)))).unwrap();
             let member = MemberBuilder::new(program)
                 .env("NOTIFY_SOCKET", path.to_str().unwrap())
                 .start()
@@ -233,13 +231,9 @@ async fn sigterm_hands_leadership_over() {
         let time = start.elapsed();
         assert_ne!(new, leader);
         assert_eq!(new_term, term + 1, "exactly one election");
-        assert!(
-            time < deadline(Duration::from_millis(500)),
-            "the new leader came after {time:?}"
-        );
-        let status = cluster.members[leader]
-            .wait_for_exit("it got SIGTERM", Duration::from_secs(3))
-            .await;
+        assert!(time < deadline(Duration::from_millis(500)), "the new leader came after {time:?}");
+        let status =
+            cluster.members[leader].wait_for_exit("it got SIGTERM", Duration::from_secs(3)).await;
         assert_ended_by_request(status);
         if subject() == Program::MetaStore {
             cluster.members[leader].assert_log_is_clean();
@@ -255,9 +249,7 @@ async fn sigterm_and_sigint_end_a_single_member_with_status_zero() {
             let mut member = Member::start(subject()).await;
             member.client().put("a", "1").await.unwrap();
             member.signal(signal);
-            let status = member
-                .wait_for_exit("of a signal", Duration::from_secs(3))
-                .await;
+            let status = member.wait_for_exit("of a signal", Duration::from_secs(3)).await;
             assert_ended_by_request(status);
             member.restart().await;
             let (pair, _) = member.client().get("a").await.unwrap();
@@ -274,37 +266,22 @@ async fn without_quorum_only_serializable_reads_are_answered() {
         let client = cluster.members[0].client();
         client.put("a", "1").await.unwrap();
         eventually("the member has the key", Duration::from_secs(5), || async {
-            let (pair, _) = client
-                .get_serializable("a")
-                .await
-                .map_err(|e| e.to_string())?;
+            let (pair, _) = client.get_serializable("a").await.map_err(|e| e.to_string())?;
             pair.map(drop).ok_or_else(|| "not yet".to_owned())
         })
         .await;
 
         let (requests, receiver) = tokio::sync::mpsc::unbounded_channel();
-        let create = pb::WatchCreateRequest {
-            key: "a".into(),
-            ..Default::default()
-        };
+        let create = pb::WatchCreateRequest { key: "a".into(), ..Default::default() };
         requests
             .send(pb::WatchRequest {
                 request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)),
             })
             .unwrap();
-        let mut request = tonic::Request::new(
-            tokio_stream::wrappers::UnboundedReceiverStream::new(receiver),
-        );
-        request
-            .metadata_mut()
-            .insert("hasleader", "true".parse().unwrap());
-        let mut watch = client
-            .watch
-            .clone()
-            .watch(request)
-            .await
-            .unwrap()
-            .into_inner();
+        let mut request =
+            tonic::Request::new(tokio_stream::wrappers::UnboundedReceiverStream::new(receiver));
+        request.metadata_mut().insert("hasleader", "true".parse().unwrap());
+        let mut watch = client.watch.clone().watch(request).await.unwrap().into_inner();
         assert!(watch.message().await.unwrap().unwrap().created);
 
         let mut lost_ids = Vec::new();
@@ -324,13 +301,9 @@ async fn without_quorum_only_serializable_reads_are_answered() {
         assert_eq!(status.code(), tonic::Code::Unavailable);
         assert_eq!(status.message(), "etcdserver: no leader");
 
-        let mut request = tonic::Request::new(pb::PutRequest {
-            key: "a".into(),
-            ..Default::default()
-        });
-        request
-            .metadata_mut()
-            .insert("hasleader", "true".parse().unwrap());
+        let mut request =
+            tonic::Request::new(pb::PutRequest { key: "a".into(), ..Default::default() });
+        request.metadata_mut().insert("hasleader", "true".parse().unwrap());
         let status = client.kv.clone().put(request).await.unwrap_err();
         assert_eq!(status.message(), "etcdserver: no leader");
 
@@ -346,22 +319,13 @@ async fn without_quorum_only_serializable_reads_are_answered() {
             .unwrap_err();
         assert_eq!(status.code(), tonic::Code::DeadlineExceeded, "{status}");
         assert_eq!(status.message(), "context deadline exceeded");
-        assert!(
-            start.elapsed() > Duration::from_secs(5),
-            "gave up after {:?}",
-            start.elapsed()
-        );
+        assert!(start.elapsed() > Duration::from_secs(5), "gave up after {:?}", start.elapsed());
         let status = tokio::time::timeout(deadline(Duration::from_secs(12)), client.get("a"))
             .await
             .expect("a linearizable read without quorum ends")
             .unwrap_err();
         assert_eq!(status.code(), tonic::Code::Unavailable);
-        assert!(
-            status
-                .message()
-                .starts_with("etcdserver: request timed out"),
-            "{status}"
-        );
+        assert!(status.message().starts_with("etcdserver: request timed out"), "{status}");
         // Members judge by their own connections: a change is refused at once.
         let mut changes = client.cluster.clone();
         for is_learner in [false, true] {
@@ -407,15 +371,9 @@ async fn renewed_leases_live_and_others_end() {
         let client = cluster.members[follower].client();
         let mut lease = client.lease.clone();
         for id in [1, 2] {
-            lease
-                .lease_grant(pb::LeaseGrantRequest { id, ttl: TTL })
-                .await
-                .unwrap();
-            let put = pb::PutRequest {
-                key: format!("k{id}").into(),
-                lease: id,
-                ..Default::default()
-            };
+            lease.lease_grant(pb::LeaseGrantRequest { id, ttl: TTL }).await.unwrap();
+            let put =
+                pb::PutRequest { key: format!("k{id}").into(), lease: id, ..Default::default() };
             client.kv.clone().put(put).await.unwrap();
         }
         let granted = Instant::now();
@@ -435,10 +393,7 @@ async fn renewed_leases_live_and_others_end() {
             {
                 // Where the machine paused this test for too long, the lease may end.
                 let age = last_renewal.elapsed();
-                assert!(
-                    answer.ttl == TTL,
-                    "lease 1 ended, {age:?} after it was renewed"
-                );
+                assert!(answer.ttl == TTL, "lease 1 ended, {age:?} after it was renewed");
                 renewed += 1;
                 last_renewal = Instant::now();
             }
@@ -467,20 +422,11 @@ async fn an_expired_lease_deletes_its_keys_at_one_revision() {
     within(async {
         let member = Member::start(subject()).await;
         let client = member.client();
-        client
-            .lease
-            .clone()
-            .lease_grant(pb::LeaseGrantRequest { id: 5, ttl: 2 })
-            .await
-            .unwrap();
+        client.lease.clone().lease_grant(pb::LeaseGrantRequest { id: 5, ttl: 2 }).await.unwrap();
         let granted = Instant::now();
         let keys = ["b", "a", "c"];
         for key in keys {
-            let put = pb::PutRequest {
-                key: key.into(),
-                lease: 5,
-                ..Default::default()
-            };
+            let put = pb::PutRequest { key: key.into(), lease: 5, ..Default::default() };
             client.kv.clone().put(put).await.unwrap();
         }
         let (requests, receiver) = tokio::sync::mpsc::unbounded_channel();
@@ -495,13 +441,7 @@ async fn an_expired_lease_deletes_its_keys_at_one_revision() {
             })
             .unwrap();
         let stream = tokio_stream::wrappers::UnboundedReceiverStream::new(receiver);
-        let mut watch = client
-            .watch
-            .clone()
-            .watch(stream)
-            .await
-            .unwrap()
-            .into_inner();
+        let mut watch = client.watch.clone().watch(stream).await.unwrap().into_inner();
         assert!(watch.message().await.unwrap().unwrap().created);
         let events = tokio::time::timeout(deadline(Duration::from_secs(10)), watch.message())
             .await
@@ -511,10 +451,7 @@ async fn an_expired_lease_deletes_its_keys_at_one_revision() {
             .events;
         let after = granted.elapsed();
         assert!(after >= Duration::from_secs(2), "too early: {after:?}");
-        assert!(
-            after <= deadline(Duration::from_secs(5)),
-            "too late: {after:?}"
-        );
+        assert!(after <= deadline(Duration::from_secs(5)), "too late: {after:?}");
         let deleted: Vec<_> = events
             .iter()
             .map(|event| event.kv.as_ref().unwrap().decode().unwrap())
@@ -529,10 +466,7 @@ async fn an_expired_lease_deletes_its_keys_at_one_revision() {
 fn resident_bytes(member: &Member) -> u64 {
     let id = member.process_id().expect("it runs");
     let status = std::fs::read_to_string(format!("/proc/{id}/status")).unwrap();
-    let line = status
-        .lines()
-        .find(|line| line.starts_with("VmRSS:"))
-        .unwrap();
+    let line = status.lines().find(|line| line.starts_with("VmRSS:")).unwrap();
     let kibibytes: u64 = line.split_whitespace().nth(1).unwrap().parse().unwrap();
     kibibytes * 1024
 }
@@ -550,11 +484,8 @@ async fn slow_watchers_cost_no_memory() {
         for _ in 0..WATCHERS {
             let slow = member.client();
             let (requests, receiver) = tokio::sync::mpsc::unbounded_channel();
-            let create = pb::WatchCreateRequest {
-                key: "big".into(),
-                prev_kv: true,
-                ..Default::default()
-            };
+            let create =
+                pb::WatchCreateRequest { key: "big".into(), prev_kv: true, ..Default::default() };
             requests
                 .send(pb::WatchRequest {
                     request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)),
@@ -603,15 +534,9 @@ async fn followers_answer_linearizable_reads() {
         let cluster = Cluster::start(subject(), 3).await;
         let clients: Vec<Client> = cluster.clients();
         for number in 0..60_usize {
-            let revision = clients[number % 3]
-                .put("a", number.to_string())
-                .await
-                .unwrap();
+            let revision = clients[number % 3].put("a", number.to_string()).await.unwrap();
             let (pair, seen) = clients[(number + 1) % 3].get("a").await.unwrap();
-            assert!(
-                seen >= revision,
-                "read at {seen} after a write at {revision}"
-            );
+            assert!(seen >= revision, "read at {seen} after a write at {revision}");
             assert_eq!(pair.unwrap().value, number.to_string());
         }
     })

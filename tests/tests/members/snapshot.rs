@@ -53,12 +53,7 @@ fn try_run(program: &Path, arguments: &[&str]) -> Output {
 
 fn run(program: &Path, arguments: &[&str]) -> String {
     let output = try_run(program, arguments);
-    assert!(
-        output.success,
-        "{} {arguments:?} failed:\n{}",
-        program.display(),
-        output.all()
-    );
+    assert!(output.success, "{} {arguments:?} failed:\n{}", program.display(), output.all());
     output.stdout
 }
 
@@ -73,10 +68,7 @@ struct Folder {
 
 impl Folder {
     fn new() -> Self {
-        let folder = tempfile::Builder::new()
-            .prefix("metastore-snapshot-")
-            .tempdir()
-            .unwrap();
+        let folder = tempfile::Builder::new().prefix("metastore-snapshot-").tempdir().unwrap();
         Self { folder }
     }
 
@@ -91,18 +83,12 @@ fn metastoreutl() -> PathBuf {
 }
 
 async fn our_member(engine: &str) -> Member {
-    MemberBuilder::new(Program::MetaStore)
-        .flag(format!("--engine={engine}"))
-        .start()
-        .await
+    MemberBuilder::new(Program::MetaStore).flag(format!("--engine={engine}")).start().await
 }
 
 fn save(member: &Member, file: &Path) {
     let endpoints = format!("--endpoints={}", member.endpoint());
-    run(
-        &tool("etcdctl"),
-        &[&endpoints, "snapshot", "save", text(file)],
-    );
+    run(&tool("etcdctl"), &[&endpoints, "snapshot", "save", text(file)]);
 }
 
 /// `etcdutl snapshot restore` (or ours) for a cluster of the member that `builder` starts.
@@ -145,18 +131,11 @@ impl Digest {
             .unwrap()
             .into_inner();
         let mut lease_client = client.lease.clone();
-        let ids = lease_client
-            .lease_leases(pb::LeaseLeasesRequest {})
-            .await
-            .unwrap()
-            .into_inner();
+        let ids = lease_client.lease_leases(pb::LeaseLeasesRequest {}).await.unwrap().into_inner();
         let mut leases = Vec::new();
         for lease in ids.leases {
             let answer = lease_client
-                .lease_time_to_live(pb::LeaseTimeToLiveRequest {
-                    id: lease.id,
-                    keys: true,
-                })
+                .lease_time_to_live(pb::LeaseTimeToLiveRequest { id: lease.id, keys: true })
                 .await
                 .unwrap()
                 .into_inner();
@@ -186,10 +165,7 @@ async fn etcd_starts_from_our_snapshot_with_equal_data() {
             let file = folder.path("ours.db");
             save(&ours, &file);
 
-            let status = run(
-                &tool("etcdutl"),
-                &["snapshot", "status", text(&file), "-w", "json"],
-            );
+            let status = run(&tool("etcdutl"), &["snapshot", "status", text(&file), "-w", "json"]);
             let status: serde_json::Value = serde_json::from_str(&status).unwrap();
             assert_eq!(status["revision"], expected.revision, "{engine}: {status}");
             assert_eq!(status["version"], "3.7.0", "{engine}: {status}");
@@ -232,16 +208,8 @@ async fn the_example_saves_checks_and_restores() {
             .output()
             .unwrap();
         let shown = String::from_utf8_lossy(&output.stdout);
-        assert!(
-            output.status.success(),
-            "{shown}{}",
-            String::from_utf8_lossy(&output.stderr)
-        );
-        assert!(
-            folder
-                .path("restored.metastore/member/identity.json")
-                .is_file()
-        );
+        assert!(output.status.success(), "{shown}{}", String::from_utf8_lossy(&output.stderr));
+        assert!(folder.path("restored.metastore/member/identity.json").is_file());
     })
     .await;
 }

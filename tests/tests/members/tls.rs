@@ -43,12 +43,7 @@ impl Certificates {
         let authority = Authority::new("test authority");
         let ca = authority.write(&folder.path().join("ca.pem"));
         let server = authority.issue(folder.path(), "server", request("server"));
-        Self {
-            folder,
-            authority,
-            ca,
-            server,
-        }
+        Self { folder, authority, ca, server }
     }
 
     fn path(&self) -> &Path {
@@ -183,51 +178,26 @@ async fn clients_with_a_certificate_are_served_and_all_others_refused() {
     let ca = certificates.ca.as_path();
     let good = certificates.client("alice");
 
-    assert_ok(&etcdctl(
-        &endpoint,
-        Some(ca),
-        Some(&good),
-        "put colour blue",
-    ));
+    assert_ok(&etcdctl(&endpoint, Some(ca), Some(&good), "put colour blue"));
     let got = etcdctl(&endpoint, Some(ca), Some(&good), "get colour");
     assert_eq!(texts(&got), "colour\nblue\n");
 
     let stranger = Authority::new("strange authority");
     let unknown = stranger.issue(folder, "unknown", request("eve"));
-    let expired = certificates
-        .authority
-        .issue(folder, "expired", request("old").expired());
-    let revoked = certificates
-        .authority
-        .issue(folder, "revoked", request("lost").serial(0x1234));
+    let expired = certificates.authority.issue(folder, "expired", request("old").expired());
+    let revoked = certificates.authority.issue(folder, "revoked", request("lost").serial(0x1234));
     let wrong_use =
-        certificates
-            .authority
-            .issue(folder, "wrong-use", request("server").servers_only());
+        certificates.authority.issue(folder, "wrong-use", request("server").servers_only());
     for (own, reason) in [
         (None, "tls: client didn't provide a certificate"),
         (Some(&unknown), "signed by unknown authority"),
-        (
-            Some(&expired),
-            "certificate has expired or is not yet valid",
-        ),
-        (
-            Some(&wrong_use),
-            "certificate specifies an incompatible key usage",
-        ),
+        (Some(&expired), "certificate has expired or is not yet valid"),
+        (Some(&wrong_use), "certificate specifies an incompatible key usage"),
         (Some(&revoked), "transport: certificate serial 1234 revoked"),
     ] {
         let refused = etcdctl(&endpoint, Some(ca), own, "get colour");
         assert!(!refused.status.success(), "{reason}: {}", texts(&refused));
-        logged(
-            &member,
-            &[
-                "rejected connection on client endpoint",
-                "remote-addr",
-                reason,
-            ],
-        )
-        .await;
+        logged(&member, &["rejected connection on client endpoint", "remote-addr", reason]).await;
     }
 
     // The client refuses a server that its authority does not know.
@@ -248,9 +218,7 @@ async fn clients_with_a_certificate_are_served_and_all_others_refused() {
 
     // The list is read again: what was revoked, and what was not.
     let serial = 0x77;
-    let later = certificates
-        .authority
-        .issue(folder, "later", request("later").serial(serial));
+    let later = certificates.authority.issue(folder, "later", request("later").serial(serial));
     assert_ok(&etcdctl(&endpoint, Some(ca), Some(&later), "get colour"));
     replace(&crl, &certificates.authority.revocations(&[serial]));
     let refused = etcdctl(&endpoint, Some(ca), Some(&later), "get colour");
@@ -270,9 +238,7 @@ async fn refusal(address: &str, config: Arc<rustls::ClientConfig>) -> String {
     let work = async {
         let stream = tokio::net::TcpStream::connect(address).await?;
         let name = "127.0.0.1".try_into().unwrap();
-        let mut stream = tokio_rustls::TlsConnector::from(config)
-            .connect(name, stream)
-            .await?;
+        let mut stream = tokio_rustls::TlsConnector::from(config).connect(name, stream).await?;
         // The server's word about the certificate comes after the client's part of the handshake.
         stream.read_u8().await
     };
@@ -292,38 +258,17 @@ async fn refused_certificates_get_the_alerts_of_etcd() {
     let own = &certificates.authority;
     let clients = [
         ("none", None),
-        (
-            "of a stranger",
-            Some(issue(
-                &Authority::new("a stranger"),
-                "unknown",
-                request("eve"),
-            )),
-        ),
+        ("of a stranger", Some(issue(&Authority::new("a stranger"), "unknown", request("eve")))),
         (
             "of a namesake",
-            Some(issue(
-                &Authority::new("test authority"),
-                "namesake",
-                request("eve"),
-            )),
+            Some(issue(&Authority::new("test authority"), "namesake", request("eve"))),
         ),
-        (
-            "expired",
-            Some(issue(own, "expired", request("old").expired())),
-        ),
-        (
-            "for servers",
-            Some(issue(own, "wrong-use", request("server").servers_only())),
-        ),
+        ("expired", Some(issue(own, "expired", request("old").expired()))),
+        ("for servers", Some(issue(own, "wrong-use", request("server").servers_only()))),
     ];
     let mut refusals = Vec::new();
     for program in [Program::Etcd, subject()] {
-        let member = certificates
-            .demanding_member()
-            .program(program)
-            .start()
-            .await;
+        let member = certificates.demanding_member().program(program).start().await;
         let mut refused = Vec::new();
         for (name, pair) in &clients {
             let config = client_config(&[own.pem()], pair.as_ref());
@@ -332,10 +277,7 @@ async fn refused_certificates_get_the_alerts_of_etcd() {
         refusals.push(refused);
     }
     assert_eq!(refusals[1], refusals[0], "(left: ours, right: etcd)");
-    assert!(
-        refusals[0].iter().all(|(_, text)| text.contains("alert")),
-        "{refusals:?}"
-    );
+    assert!(refusals[0].iter().all(|(_, text)| text.contains("alert")), "{refusals:?}");
 }
 
 /// Whether the answer to a request over HTTP/2 and TLS has a date.
@@ -359,10 +301,7 @@ async fn has_date(
         let message = [0, 0, 0, 0, 3, 0x0a, 1, b'a'];
         body.send_data(message.to_vec().into(), true).unwrap();
     }
-    let answer = tokio::time::timeout(deadline(LIMIT), answer)
-        .await
-        .unwrap()
-        .unwrap();
+    let answer = tokio::time::timeout(deadline(LIMIT), answer).await.unwrap().unwrap();
     assert_eq!(answer.status(), 200);
     connection.abort();
     answer.headers().contains_key("date")
@@ -391,16 +330,11 @@ async fn only_answers_that_are_not_of_grpc_have_a_date() {
 #[ignore = "needs programs of others"]
 async fn only_certificates_of_an_allowed_name_are_served() {
     let certificates = Certificates::new();
-    let member = certificates
-        .demanding_member()
-        .flag("--client-cert-allowed-cn=alice,bob")
-        .start()
-        .await;
+    let member =
+        certificates.demanding_member().flag("--client-cert-allowed-cn=alice,bob").start().await;
     let ca = Some(certificates.ca.as_path());
     for (name, is_welcome) in [("bob", true), ("carol", false), ("bobby", false)] {
-        let certificate = certificates
-            .authority
-            .issue(certificates.path(), name, request(name));
+        let certificate = certificates.authority.issue(certificates.path(), name, request(name));
         // A client whose first write meets the closed connection never reads the alert; the next one does.
         let closed = |answer: &Output| {
             let text = texts(answer);
@@ -416,10 +350,7 @@ async fn only_certificates_of_an_allowed_name_are_served() {
     }
     logged(
         &member,
-        &[
-            "rejected connection on client endpoint",
-            "client certificate authentication failed",
-        ],
+        &["rejected connection on client endpoint", "client certificate authentication failed"],
     )
     .await;
 }
@@ -435,9 +366,7 @@ async fn only_certificates_for_an_allowed_host_are_served() {
         .await;
     let issue = |name: &str, hosts: &[&str]| {
         let request = request(name).hosts(hosts);
-        certificates
-            .authority
-            .issue(certificates.path(), name, request)
+        certificates.authority.issue(certificates.path(), name, request)
     };
     let ca = Some(certificates.ca.as_path());
     let welcome = issue("welcome", &["b.example"]);
@@ -447,10 +376,7 @@ async fn only_certificates_for_an_allowed_host_are_served() {
     assert!(!refused.status.success());
     logged(
         &member,
-        &[
-            "rejected connection on client endpoint",
-            "client certificate authentication failed",
-        ],
+        &["rejected connection on client endpoint", "client certificate authentication failed"],
     )
     .await;
 }
@@ -543,11 +469,7 @@ async fn certificates_and_authorities_are_replaced_under_load_without_a_failed_r
     let choose = {
         let uses_new = Arc::clone(&uses_new);
         move || {
-            let own = if uses_new.load(Ordering::Relaxed) {
-                &new_client
-            } else {
-                &old_client
-            };
+            let own = if uses_new.load(Ordering::Relaxed) { &new_client } else { &old_client };
             client_config(&[&trusted[0], &trusted[1]], Some(own))
         }
     };
@@ -558,10 +480,7 @@ async fn certificates_and_authorities_are_replaced_under_load_without_a_failed_r
     // move all members and clients over, trust the new one alone.
     old.issue(&folder, "server", request("second"));
     load.goes_on().await;
-    replace(
-        &certificates.ca,
-        format!("{}{}", old.pem(), new.pem()).as_bytes(),
-    );
+    replace(&certificates.ca, format!("{}{}", old.pem(), new.pem()).as_bytes());
     load.goes_on().await;
     new.issue(&folder, "server", request("third"));
     uses_new.store(true, Ordering::Relaxed);
@@ -577,14 +496,10 @@ async fn certificates_and_authorities_are_replaced_under_load_without_a_failed_r
     load.finish().await;
 
     // The old authority is really gone.
-    let old_client = Pair {
-        cert: folder.join("old-client.pem"),
-        key: folder.join("old-client-key.pem"),
-    };
+    let old_client =
+        Pair { cert: folder.join("old-client.pem"), key: folder.join("old-client-key.pem") };
     let config = client_config(&[new.pem()], Some(&old_client));
-    let refused = Client::secure(&member.address(), config)
-        .put("a", "b")
-        .await;
+    let refused = Client::secure(&member.address(), config).put("a", "b").await;
     assert!(refused.is_err());
 }
 
@@ -604,10 +519,7 @@ async fn the_example_runs_as_written() {
         .unwrap();
     assert_ok(&output);
     let text = texts(&output);
-    assert!(
-        text.contains("rejected connection on client endpoint"),
-        "{text}"
-    );
+    assert!(text.contains("rejected connection on client endpoint"), "{text}");
     assert!(text.contains(" and is serial="), "{text}");
 }
 

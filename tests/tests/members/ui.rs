@@ -78,18 +78,10 @@ impl Page {
             let mut builder = ClientBuilder::new(HttpConnector::new());
             builder.capabilities(capabilities.as_object().unwrap().clone());
             let url = format!("http://127.0.0.1:{port}");
-            builder
-                .connect(&url)
-                .await
-                .map_err(|error| error.to_string())
+            builder.connect(&url).await.map_err(|error| error.to_string())
         })
         .await;
-        let page = Self {
-            client,
-            address: address.to_owned(),
-            driver,
-            downloads,
-        };
+        let page = Self { client, address: address.to_owned(), driver, downloads };
         page.go("").await;
         page
     }
@@ -107,18 +99,10 @@ impl Page {
 
     /// Waits until the page shows a text.
     async fn shows(&self, wanted: &str) {
-        eventually(
-            &format!("the page shows {wanted:?}"),
-            PAGE_LIMIT,
-            || async {
-                let text = self.text().await;
-                if text.contains(wanted) {
-                    Ok(())
-                } else {
-                    Err(text)
-                }
-            },
-        )
+        eventually(&format!("the page shows {wanted:?}"), PAGE_LIMIT, || async {
+            let text = self.text().await;
+            if text.contains(wanted) { Ok(()) } else { Err(text) }
+        })
         .await;
     }
 
@@ -171,11 +155,7 @@ impl Page {
     async fn returns(&self, script: &str, wanted: serde_json::Value) {
         eventually(&format!("{script} gives {wanted}"), PAGE_LIMIT, || async {
             let found = self.run(script).await;
-            if found == wanted {
-                Ok(())
-            } else {
-                Err(found.to_string())
-            }
+            if found == wanted { Ok(()) } else { Err(found.to_string()) }
         })
         .await;
     }
@@ -235,11 +215,7 @@ fn has_browser() -> bool {
 
 async fn member(flags: &[&str]) -> Member {
     let builder = MemberBuilder::new(Program::MetaStore);
-    flags
-        .iter()
-        .fold(builder, |builder, flag| builder.flag(*flag))
-        .start()
-        .await
+    flags.iter().fold(builder, |builder, flag| builder.flag(*flag)).start().await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -254,8 +230,7 @@ async fn the_overview_says_that_members_are_down_and_what_to_do() {
         let page = Page::open(&cluster.members[0].endpoint()).await;
         page.shows("MetaStore runs. Write your first key.").await;
         client.put("busy", "a").await.unwrap();
-        page.shows("All 3 members answer. The cluster survives the loss of 1.")
-            .await;
+        page.shows("All 3 members answer. The cluster survives the loss of 1.").await;
         page.shows("leads").await;
         // A measurement is made every five seconds.
         for number in 0..1000 {
@@ -276,8 +251,7 @@ async fn the_overview_says_that_members_are_down_and_what_to_do() {
         page.shows(&format!("{name} stopped answering at")).await;
         page.click("See what to do").await;
         cluster.members[2].kill();
-        page.shows("Writes have stopped: 2 of 3 members do not answer.")
-            .await;
+        page.shows("Writes have stopped: 2 of 3 members do not answer.").await;
         page.click("Show how").await;
         page.shows("--force-new-cluster").await;
         page.click("Close").await;
@@ -319,8 +293,7 @@ async fn a_full_store_is_emptied_and_serves_writes_again() {
         let page = Page::open(&member.endpoint()).await;
         page.shows("The store is 92 % full.").await;
         while client.put("large", value.clone()).await.is_ok() {}
-        page.shows("The store is full, and writes are refused.")
-            .await;
+        page.shows("The store is full, and writes are refused.").await;
         page.click("Compact the history").await;
         page.answer(&[]).await;
         page.shows("Compact the history: done").await;
@@ -336,14 +309,7 @@ async fn a_full_store_is_emptied_and_serves_writes_again() {
             pb::maintenance_client::MaintenanceClient::new(client.channel.clone());
         let corrupt = pb::AlarmRequest {
             action: pb::alarm_request::AlarmAction::Activate.into(),
-            member_id: member
-                .client()
-                .status()
-                .await
-                .unwrap()
-                .header
-                .unwrap()
-                .member_id,
+            member_id: member.client().status().await.unwrap().header.unwrap().member_id,
             alarm: pb::AlarmType::Corrupt.into(),
         };
         maintenance.alarm(corrupt).await.unwrap();
@@ -366,8 +332,7 @@ async fn the_overview_says_that_its_own_member_hangs() {
         page.shows("All 3 members answer.").await;
         cluster.members[0].pause();
         page.shows("m0 stopped answering at").await;
-        page.shows("This page shows how the cluster was then.")
-            .await;
+        page.shows("This page shows how the cluster was then.").await;
         page.click("m1").await;
         page.shows("The other members serve all clients.").await;
         cluster.members[0].resume();
@@ -460,8 +425,7 @@ async fn the_overview_says_that_a_member_lacks_entries() {
             let puts = futures::future::join_all(puts).await;
             assert!(puts.iter().all(Result::is_ok), "{puts:?}");
         }
-        page.shows(&format!("Log entries are missing: m{slow}."))
-            .await;
+        page.shows(&format!("Log entries are missing: m{slow}.")).await;
         page.close().await;
     })
     .await;
@@ -480,8 +444,7 @@ async fn the_overview_says_how_the_copy_of_another_cluster_is() {
         let page = Page::open(&copy.endpoint()).await;
         page.shows("Revisions still to copy: 0.").await;
         source.kill();
-        page.shows("The copy of the followed cluster stands still.")
-            .await;
+        page.shows("The copy of the followed cluster stands still.").await;
         page.close().await;
     })
     .await;
@@ -510,8 +473,7 @@ async fn work_on_other_members_is_done_from_the_page_of_a_follower() {
         assert_eq!(cluster.leader().await, next);
         page.click("Overview").await;
         for member in 0..3 {
-            page.shows(&format!("m{member} defragmented its store"))
-                .await;
+            page.shows(&format!("m{member} defragmented its store")).await;
         }
         page.close().await;
     })
@@ -522,10 +484,7 @@ async fn work_on_other_members_is_done_from_the_page_of_a_follower() {
 async fn put_with_lease(member: &Member, key: &str, value: &str, lease: i64) {
     let client = member.client();
     let mut leases = pb::lease_client::LeaseClient::new(client.channel.clone());
-    let grant = pb::LeaseGrantRequest {
-        ttl: 600,
-        id: lease,
-    };
+    let grant = pb::LeaseGrantRequest { ttl: 600, id: lease };
     let _ = leases.lease_grant(grant).await;
     let put = pb::PutRequest {
         key: key.to_owned().into(),
@@ -696,24 +655,14 @@ async fn objects_of_kubernetes_are_yaml_and_secrets_stay_hidden() {
         let client = member.client();
         let entry = |value: &[u8]| field(2, &[field(1, b"colour"), field(2, value)].concat());
         let map = |value| stored_object("ConfigMap", "settings", &entry(value));
-        client
-            .put("/registry/configmaps/shop/settings", map(b"blue"))
-            .await
-            .unwrap();
+        client.put("/registry/configmaps/shop/settings", map(b"blue")).await.unwrap();
         let secret = stored_object("Secret", "login", &entry(b"hunter2"));
-        client
-            .put("/registry/secrets/shop/login", secret)
-            .await
-            .unwrap();
+        client.put("/registry/secrets/shop/login", secret).await.unwrap();
         let page = Page::open(&member.endpoint()).await;
-        page.go("#/keys?key=/registry/configmaps/shop/settings")
-            .await;
+        page.go("#/keys?key=/registry/configmaps/shop/settings").await;
         page.shows("ConfigMap settings").await;
         page.shows("data:\n  colour: blue").await;
-        client
-            .put("/registry/configmaps/shop/settings", map(b"green"))
-            .await
-            .unwrap();
+        client.put("/registry/configmaps/shop/settings", map(b"green")).await.unwrap();
         page.shows("colour: green").await;
         page.click("History").await;
         page.shows("data.colour: blue → green").await;
@@ -723,8 +672,7 @@ async fn objects_of_kubernetes_are_yaml_and_secrets_stay_hidden() {
 
         page.go("#/keys?key=/registry/secrets/shop/login").await;
         page.shows("colour: •••• 7 bytes").await;
-        page.go("#/keys?key=/registry/secrets/shop/login&as=Full%20YAML")
-            .await;
+        page.go("#/keys?key=/registry/secrets/shop/login&as=Full%20YAML").await;
         page.shows("colour: \"aHVudGVyMg==\"").await;
         page.close().await;
     })
@@ -741,19 +689,10 @@ async fn hostile_keys_and_values_are_only_text() {
     within(TEST_LIMIT, async {
         let member = member(&[]).await;
         let client = member.client();
+        client.put(format!("hostile/{MARKUP}"), MARKUP).await.unwrap();
+        client.put(&b"hostile/\xff\xfe\x00\x1b[31m"[..], &b"\xff\x00broken"[..]).await.unwrap();
         client
-            .put(format!("hostile/{MARKUP}"), MARKUP)
-            .await
-            .unwrap();
-        client
-            .put(&b"hostile/\xff\xfe\x00\x1b[31m"[..], &b"\xff\x00broken"[..])
-            .await
-            .unwrap();
-        client
-            .put(
-                "hostile/\u{202e}back",
-                "{\"a\": \"</pre><script>\", \"10\":1.10, \"2\":0}",
-            )
+            .put("hostile/\u{202e}back", "{\"a\": \"</pre><script>\", \"10\":1.10, \"2\":0}")
             .await
             .unwrap();
         let secret =
@@ -762,10 +701,7 @@ async fn hostile_keys_and_values_are_only_text() {
         let page = Page::open(&member.endpoint()).await;
         page.go("#/watch?prefix=hostile").await;
         page.shows("hostile/<img").await;
-        client
-            .put(format!("hostile/new{MARKUP}"), MARKUP)
-            .await
-            .unwrap();
+        client.put(format!("hostile/new{MARKUP}"), MARKUP).await.unwrap();
         page.shows("hostile/new<img").await;
         page.assert_unharmed().await;
         page.go("#/keys?prefix=hostile/").await;
@@ -809,19 +745,13 @@ async fn a_watch_misses_nothing_while_its_member_restarts() {
         member.kill();
         member.restart().await;
         for number in 3..8 {
-            let put = member
-                .client()
-                .put(format!("w/{number}"), "meanwhile")
-                .await;
+            let put = member.client().put(format!("w/{number}"), "meanwhile").await;
             put.unwrap();
         }
         for number in 3..8 {
             page.shows(&format!("+ {number} meanwhile")).await;
         }
-        let deletion = pb::DeleteRangeRequest {
-            key: "w/1".into(),
-            ..Default::default()
-        };
+        let deletion = pb::DeleteRangeRequest { key: "w/1".into(), ..Default::default() };
         let mut keys = member.client().kv;
         keys.delete_range(deletion).await.unwrap();
         page.shows("− 1").await;
@@ -882,10 +812,7 @@ async fn with_users_it_asks_who_is_there_and_shows_what_they_may_see() {
         };
         auth.user_add(add("root")).await.unwrap();
         auth.user_add(add("guest")).await.unwrap();
-        let grant = pb::AuthUserGrantRoleRequest {
-            user: "root".into(),
-            role: "root".into(),
-        };
+        let grant = pb::AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() };
         auth.user_grant_role(grant).await.unwrap();
         client.put("own/key", "mine").await.unwrap();
         let role = pb::AuthRoleAddRequest { name: "own".into() };
@@ -899,21 +826,13 @@ async fn with_users_it_asks_who_is_there_and_shows_what_they_may_see() {
             }),
         };
         let mut single = permission.clone();
-        single.perm = Some(Permission {
-            key: "single".into(),
-            ..Permission::default()
-        });
+        single.perm = Some(Permission { key: "single".into(), ..Permission::default() });
         auth.role_grant_permission(permission).await.unwrap();
         auth.role_grant_permission(single).await.unwrap();
         client.put("single", "only this one").await.unwrap();
-        let grant = pb::AuthUserGrantRoleRequest {
-            user: "guest".into(),
-            role: "own".into(),
-        };
+        let grant = pb::AuthUserGrantRoleRequest { user: "guest".into(), role: "own".into() };
         auth.user_grant_role(grant).await.unwrap();
-        auth.auth_enable(pb::AuthEnableRequest::default())
-            .await
-            .unwrap();
+        auth.auth_enable(pb::AuthEnableRequest::default()).await.unwrap();
         let page = Page::open(&member.endpoint()).await;
         page.go("#/keys?key=secret").await;
         for (name, password, shown) in [
@@ -960,11 +879,7 @@ async fn with_users_it_asks_who_is_there_and_shows_what_they_may_see() {
         page.shows("Log in to see the cluster as it is now.").await;
         page.click("Keys").await;
         page.write("dialog [name=name]", "root").await;
-        page.write(
-            "dialog [name=password]",
-            &format!("pass{}", char::from(Key::Enter)),
-        )
-        .await;
+        page.write("dialog [name=password]", &format!("pass{}", char::from(Key::Enter))).await;
         page.shows("3 keys").await;
         page.close().await;
     })
@@ -988,11 +903,7 @@ async fn a_snapshot_is_downloaded_and_a_page_that_only_looks_changes_nothing() {
         let file = page.downloads.path().join("snapshot.db");
         eventually("the file is there", PAGE_LIMIT, || async {
             let bytes = std::fs::metadata(&file).map_or(0, |file| file.len());
-            if bytes > 10_000 {
-                Ok(())
-            } else {
-                Err(format!("{bytes} bytes"))
-            }
+            if bytes > 10_000 { Ok(()) } else { Err(format!("{bytes} bytes")) }
         })
         .await;
         assert!(!page.text().await.contains("Defragment"));
@@ -1018,8 +929,7 @@ async fn a_key_is_created_over_tls() {
         let member = builder.flag("--auto-tls").start().await;
         let page = Page::open(&member.endpoint()).await;
         page.click("Write it in this page").await;
-        page.answer(&[("key", "new/key"), ("value", "over TLS")])
-            .await;
+        page.answer(&[("key", "new/key"), ("value", "over TLS")]).await;
         page.shows("new/key").await;
         page.shows("over TLS").await;
         page.close().await;

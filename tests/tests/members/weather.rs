@@ -88,10 +88,7 @@ async fn far_from_each_other(round_trip: Duration, flags: &[&str], elections_max
     say(format!("{row}, put"), milliseconds(put));
     say(format!("{row}, linearizable read"), milliseconds(read));
     assert!(elections <= elections_max, "{elections} elections");
-    assert!(
-        put.max(read) < deadline(2 * round_trip),
-        "{put:?}, {read:?}"
-    );
+    assert!(put.max(read) < deadline(2 * round_trip), "{put:?}, {read:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -113,19 +110,10 @@ async fn slow_disks_only_make_it_slower() {
     const TIME: Duration = Duration::from_secs(2);
     within(async {
         let started = Instant::now();
-        let mut cluster = Cluster::start_as(
-            ClusterOptions {
-                sync_delay: Some(DELAY),
-                ..options()
-            },
-            3,
-        )
-        .await;
+        let mut cluster =
+            Cluster::start_as(ClusterOptions { sync_delay: Some(DELAY), ..options() }, 3).await;
         let row = format!("syncs of {}", milliseconds(DELAY));
-        say(
-            format!("{row}, start of a cluster"),
-            milliseconds(started.elapsed()),
-        );
+        say(format!("{row}, start of a cluster"), milliseconds(started.elapsed()));
         let leader = cluster.leader().await;
         let client = cluster.members[leader].client();
         let puts = repeat(Instant::now() + TIME, || client.put("key", "value")).await;
@@ -142,10 +130,7 @@ async fn slow_disks_only_make_it_slower() {
         })
         .await;
         let recovered = killed.elapsed();
-        say(
-            format!("{row}, puts after the death of the leader"),
-            milliseconds(recovered),
-        );
+        say(format!("{row}, puts after the death of the leader"), milliseconds(recovered));
         assert!(put < deadline(4 * DELAY), "{put:?}");
     })
     .await;
@@ -180,10 +165,7 @@ async fn a_leader_that_pauses_shortly_stays_leader() {
         let elections = term(&cluster.members[leader]).await - before;
         let row = format!("{PAUSES} pauses of the leader of {}", milliseconds(pause));
         say(format!("{row}, new leaders"), elections);
-        say(
-            format!("{row}, longest put"),
-            milliseconds(puts[puts.len() - 1]),
-        );
+        say(format!("{row}, longest put"), milliseconds(puts[puts.len() - 1]));
         assert_eq!(elections, 0);
     })
     .await;

@@ -106,10 +106,7 @@ impl Administrator {
             }
             6..8 => self.remove(any).await,
             // A member that came last has a snapshot that it got, and none that it made.
-            8 => {
-                self.move_leader(voters.last().copied().unwrap_or(any))
-                    .await
-            }
+            8 => self.move_leader(voters.last().copied().unwrap_or(any)).await,
             _ => self.move_leader(any).await,
         }
     }
@@ -185,8 +182,7 @@ impl Administrator {
 
     async fn remove(&mut self, id: u64) {
         self.shared.changes.removals.lock().insert(id);
-        self.change(Change::Remove(id), &[EtcdError::MemberNotFound])
-            .await;
+        self.change(Change::Remove(id), &[EtcdError::MemberNotFound]).await;
     }
 
     /// Asks one member for a change. `impossible` are errors that only a change can get that was made before.
@@ -212,9 +208,7 @@ impl Administrator {
     /// The leader, as any member sees it.
     async fn leader(&mut self) -> Option<u64> {
         let door = self.door();
-        let leader = ask(&door, |member| {
-            Box::pin(async move { member.replication.leader() })
-        });
+        let leader = ask(&door, |member| Box::pin(async move { member.replication.leader() }));
         leader.await.flatten()
     }
 
@@ -224,11 +218,7 @@ impl Administrator {
         };
         let moved = ask(&self.shared.doors[leader as usize - 1], move |member| {
             Box::pin(async move {
-                member
-                    .replication
-                    .consensus
-                    .transfer_leader(to, TRANSFER_LIMIT)
-                    .await
+                member.replication.consensus.transfer_leader(to, TRANSFER_LIMIT).await
             })
         });
         // It is no promise: the target may be a learner, or away.

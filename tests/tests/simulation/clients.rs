@@ -145,12 +145,7 @@ struct Client {
 /// Runs one client until it is stopped.
 pub(crate) async fn client(shared: Arc<Shared>, id: u32, seed: u64) {
     let random = StdRng::seed_from_u64(seed.wrapping_add(u64::from(id) << 32));
-    let mut client = Client {
-        shared,
-        id,
-        random,
-        seen: HashMap::new(),
-    };
+    let mut client = Client { shared, id, random, seen: HashMap::new() };
     while !client.shared.stop.load(Ordering::Relaxed) {
         client.shared.until_busy().await;
         client.operate().await;
@@ -172,13 +167,7 @@ impl Client {
         };
         let Some(action) = action else { return };
         let end = self.shared.stamp();
-        let recorded = Recorded {
-            client: self.id,
-            call,
-            end,
-            key,
-            action,
-        };
+        let recorded = Recorded { client: self.id, call, end, key, action };
         self.shared.operations.lock().push(recorded);
     }
 
@@ -192,21 +181,12 @@ impl Client {
     }
 
     async fn get(&mut self, key: &str) -> Option<Action> {
-        let request = pb::RangeRequest {
-            key: key.to_owned().into(),
-            ..Default::default()
-        };
+        let request = pb::RangeRequest { key: key.to_owned().into(), ..Default::default() };
         let door = self.some_door();
         let response = ask(&door, move |member| {
             Box::pin(async move {
                 member.replication.linearize().await.ok()?;
-                Some(
-                    member
-                        .keyspace
-                        .reader()
-                        .range(&request)
-                        .expect("a valid read"),
-                )
+                Some(member.keyspace.reader().range(&request).expect("a valid read"))
             })
         });
         let response = response.await??;
@@ -215,18 +195,14 @@ impl Client {
             let pair = pair.decode().expect("the store's own pair");
             (value_of(&pair.value), pair.mod_revision)
         });
-        self.seen
-            .insert(key.to_owned(), seen.map_or(0, |(_, revision)| revision));
+        self.seen.insert(key.to_owned(), seen.map_or(0, |(_, revision)| revision));
         Some(Action::Get { seen, revision })
     }
 
     async fn put(&mut self, key: &str) -> Action {
         let (value, bytes) = self.next_value();
-        let request = pb::PutRequest {
-            key: key.to_owned().into(),
-            value: bytes,
-            ..Default::default()
-        };
+        let request =
+            pb::PutRequest { key: key.to_owned().into(), value: bytes, ..Default::default() };
         let revision = match self.write(request).await {
             None => None,
             Some(response) => {
@@ -241,11 +217,7 @@ impl Client {
     async fn swap(&mut self, key: &str) -> Action {
         let (value, bytes) = self.next_value();
         let expected = self.seen.get(key).copied().unwrap_or(0);
-        let put = pb::PutRequest {
-            key: key.to_owned().into(),
-            value: bytes,
-            ..Default::default()
-        };
+        let put = pb::PutRequest { key: key.to_owned().into(), value: bytes, ..Default::default() };
         let request = pb::TxnRequest {
             compare: vec![pb::Compare {
                 result: pb::compare::CompareResult::Equal.into(),
@@ -254,9 +226,7 @@ impl Client {
                 target_union: Some(pb::compare::TargetUnion::ModRevision(expected)),
                 ..Default::default()
             }],
-            success: vec![pb::RequestOp {
-                request: Some(Op::RequestPut(put)),
-            }],
+            success: vec![pb::RequestOp { request: Some(Op::RequestPut(put)) }],
             failure: Vec::new(),
         };
         let answer = match self.write(request).await {
@@ -269,18 +239,11 @@ impl Client {
                 Some((response.succeeded, revision))
             }
         };
-        Action::Swap {
-            expected,
-            value,
-            answer,
-        }
+        Action::Swap { expected, value, answer }
     }
 
     async fn delete(&mut self, key: &str) -> Action {
-        let request = pb::DeleteRangeRequest {
-            key: key.to_owned().into(),
-            ..Default::default()
-        };
+        let request = pb::DeleteRangeRequest { key: key.to_owned().into(), ..Default::default() };
         let answer = match self.write(request).await {
             None => None,
             Some(response) => {
@@ -356,9 +319,7 @@ pub(crate) async fn watcher(shared: Arc<Shared>, id: u32, seed: u64) {
                 let changes: Vec<Change> = response.events.iter().map(change).collect();
                 next = changes.last().map_or(next, |last| last.revision + 1);
                 let revision = output.header_revision;
-                shared.watches.lock()[place]
-                    .responses
-                    .push(WatchSeen { revision, changes });
+                shared.watches.lock()[place].responses.push(WatchSeen { revision, changes });
             }
         })
         .await;
@@ -389,16 +350,9 @@ async fn watch(mut stream: Stream, start_revision: i64, seen: mpsc::UnboundedSen
 }
 
 fn change(event: &Event) -> Change {
-    let pair = event
-        .kv
-        .as_ref()
-        .expect("events have a pair")
-        .decode()
-        .expect("the store's own pair");
-    let previous = event
-        .prev_kv
-        .as_ref()
-        .map(|pair| pair.decode().expect("the store's own pair"));
+    let pair =
+        event.kv.as_ref().expect("events have a pair").decode().expect("the store's own pair");
+    let previous = event.prev_kv.as_ref().map(|pair| pair.decode().expect("the store's own pair"));
     let deleted = event.r#type() == EventType::Delete;
     Change {
         revision: pair.mod_revision,
@@ -411,8 +365,5 @@ fn change(event: &Event) -> Change {
 
 /// The number that a value is.
 pub(crate) fn value_of(bytes: &[u8]) -> Value {
-    std::str::from_utf8(bytes)
-        .ok()
-        .and_then(|text| text.parse().ok())
-        .expect("a client's value")
+    std::str::from_utf8(bytes).ok().and_then(|text| text.parse().ok()).expect("a client's value")
 }

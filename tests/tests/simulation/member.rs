@@ -65,11 +65,7 @@ impl Clock {
             .build()
             .unwrap();
         let start = runtime.block_on(async { Instant::now() });
-        Self {
-            runtime,
-            start,
-            start_tick: tick,
-        }
+        Self { runtime, start, start_tick: tick }
     }
 
     /// Runs everything up to a tick (a millisecond). When some were skipped the clock jumps first.
@@ -231,8 +227,7 @@ impl Member {
         match self.ended.take() {
             Some(End::PowerLost) => {
                 let random = &mut self.random;
-                self.disk
-                    .restart_machine(&mut |choices| random.random_range(0..choices));
+                self.disk.restart_machine(&mut |choices| random.random_range(0..choices));
             }
             Some(End::Killed) => self.disk.kill_processes(),
             None => {}
@@ -248,11 +243,7 @@ impl Member {
         };
         let process = Process {
             identity,
-            config: config(
-                &self.store.folder(),
-                self.surroundings.engine,
-                snapshot_entries,
-            ),
+            config: config(&self.store.folder(), self.surroundings.engine, snapshot_entries),
             disk: self.disk.clone(),
             disk_delay: self.disk_delay.clone(),
             surroundings: self.surroundings.clone(),
@@ -314,22 +305,14 @@ struct Process {
 impl Process {
     /// Does the same as `start::run`, without sockets and threads.
     async fn run(self, mut requests: mpsc::UnboundedReceiver<Request>) -> Result<(), String> {
-        let Self {
-            identity,
-            config,
-            surroundings,
-            ..
-        } = self;
+        let Self { identity, config, surroundings, .. } = self;
         let id = identity.member_id;
         let log_options = LogOptions {
             segment_bytes: SEGMENT_BYTES,
             unsafe_no_sync: surroundings.is_forgetful,
             ..LogOptions::default()
         };
-        let log_identity = LogIdentity {
-            cluster_id: CLUSTER,
-            member_id: id,
-        };
+        let log_identity = LogIdentity { cluster_id: CLUSTER, member_id: id };
         let path = PathBuf::from("/log");
         let log = RaftLog::open_stepwise(Arc::new(self.disk), &path, log_identity, log_options)
             .map_err(|error| error.to_string())?;
@@ -364,10 +347,7 @@ impl Process {
                 surroundings.snapshots,
                 self.version,
             )),
-            Arc::new(Peers::new(
-                state_machine.directory.clone(),
-                identity.seeds.clone(),
-            )),
+            Arc::new(Peers::new(state_machine.directory.clone(), identity.seeds.clone())),
             network.connector(id),
             vec![network.listen(id)],
             peer_service.clone(),

@@ -111,12 +111,7 @@ impl Network {
     /// Makes what has arrived by now readable.
     pub(crate) fn tick(&self, now: u64) {
         let mut state = self.state.lock();
-        let State {
-            now: clock,
-            cut,
-            pipes,
-            ..
-        } = &mut *state;
+        let State { now: clock, cut, pipes, .. } = &mut *state;
         *clock = now;
         for pipe in pipes.values_mut() {
             let arrived = pipe.chunks.front().is_some_and(|(at, _)| *at <= now);
@@ -192,10 +187,7 @@ impl Network {
     }
 
     pub(crate) fn connector(&self, member: u64) -> Arc<dyn Connector> {
-        Arc::new(Dialer {
-            network: self.clone(),
-            member,
-        })
+        Arc::new(Dialer { network: self.clone(), member })
     }
 
     /// `None`: no answer. An error: refused.
@@ -215,16 +207,8 @@ impl Network {
         state.pipes.insert(there, Pipe::new(from, to));
         state.pipes.insert(back, Pipe::new(to, from));
         drop(state);
-        let near = Stream {
-            network: self.clone(),
-            reads: back,
-            writes: there,
-        };
-        let far = Stream {
-            network: self.clone(),
-            reads: there,
-            writes: back,
-        };
+        let near = Stream { network: self.clone(), reads: back, writes: there };
+        let far = Stream { network: self.clone(), reads: there, writes: back };
         Some(listener.send(far).map(|()| near).map_err(|_| refused()))
     }
 }
@@ -288,12 +272,8 @@ impl AsyncRead for Stream {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let mut state = self.network.state.lock();
-        let State {
-            now, cut, pipes, ..
-        } = &mut *state;
-        let pipe = pipes
-            .get_mut(&self.reads)
-            .expect("it lives as long as its ends");
+        let State { now, cut, pipes, .. } = &mut *state;
+        let pipe = pipes.get_mut(&self.reads).expect("it lives as long as its ends");
         if pipe.broken {
             return Poll::Ready(Err(reset()));
         }
@@ -337,17 +317,8 @@ impl AsyncWrite for Stream {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let mut state = self.network.state.lock();
-        let State {
-            random,
-            now,
-            weather,
-            free_at,
-            pipes,
-            ..
-        } = &mut *state;
-        let pipe = pipes
-            .get_mut(&self.writes)
-            .expect("it lives as long as its ends");
+        let State { random, now, weather, free_at, pipes, .. } = &mut *state;
+        let pipe = pipes.get_mut(&self.writes).expect("it lives as long as its ends");
         if pipe.broken || pipe.ended || pipe.abandoned {
             return Poll::Ready(Err(reset()));
         }

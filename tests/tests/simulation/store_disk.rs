@@ -87,10 +87,7 @@ pub(crate) struct StoreDisk {
 impl StoreDisk {
     /// A disk in `parent` with an empty data directory.
     pub(crate) fn new(parent: PathBuf) -> io::Result<Self> {
-        let disk = Self {
-            parent,
-            processes: 0,
-        };
+        let disk = Self { parent, processes: 0 };
         fs::create_dir_all(disk.folder().join("member"))?;
         disk.note_synced()?;
         Ok(disk)
@@ -169,10 +166,7 @@ impl Drop for StoreDisk {
 fn sync(descriptor: i32) -> io::Result<()> {
     let path = fs::read_link(format!("/proc/self/fd/{descriptor}"))?;
     let mut disks = SYNCED.lock();
-    match disks
-        .iter_mut()
-        .find(|(folder, _)| path.starts_with(folder))
-    {
+    match disks.iter_mut().find(|(folder, _)| path.starts_with(folder)) {
         Some((_, contents)) => contents.read(&path),
         None => {
             // SAFETY: the caller has the file open.

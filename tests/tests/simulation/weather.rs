@@ -29,18 +29,10 @@ pub(crate) struct Weather {
 
 impl Weather {
     /// One machine room.
-    pub(crate) const CALM: Self = Self {
-        distance: 0,
-        loss: 0,
-        bytes_per_tick: 1e6,
-        sync_ticks: 0,
-    };
+    pub(crate) const CALM: Self = Self { distance: 0, loss: 0, bytes_per_tick: 1e6, sync_ticks: 0 };
 
     /// One machine room, where a sync takes a third of an election timeout.
-    pub(crate) const SLOW_DISKS: Self = Self {
-        sync_ticks: 100,
-        ..Self::CALM
-    };
+    pub(crate) const SLOW_DISKS: Self = Self { sync_ticks: 100, ..Self::CALM };
 
     /// In half of all cases calm.
     pub(crate) fn draw(random: &mut StdRng) -> Self {

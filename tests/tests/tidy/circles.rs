@@ -22,10 +22,8 @@ struct Named {
 
 /// A circle in a crate with these sources, each with its path below `src`. `None`: there is none.
 pub fn circle(sources: &[(&Path, String)]) -> Option<Vec<String>> {
-    let modules: BTreeMap<Names, Named> = sources
-        .iter()
-        .map(|(path, text)| (module(path), read(text)))
-        .collect();
+    let modules: BTreeMap<Names, Named> =
+        sources.iter().map(|(path, text)| (module(path), read(text))).collect();
     let shown: BTreeMap<Names, Names> = modules
         .iter()
         .flat_map(|(module, named)| named.shown.iter().map(move |path| (module, path)))
@@ -57,11 +55,8 @@ pub fn circle(sources: &[(&Path, String)]) -> Option<Vec<String>> {
 
 /// The module that is in a file.
 fn module(path: &Path) -> Names {
-    let mut names: Names = path
-        .with_extension("")
-        .iter()
-        .map(|part| part.to_string_lossy().into_owned())
-        .collect();
+    let mut names: Names =
+        path.with_extension("").iter().map(|part| part.to_string_lossy().into_owned()).collect();
     names.pop_if(|last| matches!(last.as_str(), "mod" | "lib" | "main"));
     names
 }
@@ -75,9 +70,7 @@ fn read(text: &str) -> Named {
 fn is_for_tests(attributes: &[Attribute]) -> bool {
     attributes.iter().any(|attribute| {
         attribute.path().is_ident("cfg")
-            && attribute
-                .parse_args::<syn::Path>()
-                .is_ok_and(|path| path.is_ident("test"))
+            && attribute.parse_args::<syn::Path>().is_ok_and(|path| path.is_ident("test"))
     })
 }
 
@@ -146,9 +139,7 @@ fn from_root(
         }
         _ => {
             let child = [module, std::slice::from_ref(first)].concat();
-            modules
-                .contains_key(&child)
-                .then(|| [module, path].concat())
+            modules.contains_key(&child).then(|| [module, path].concat())
         }
     }
 }
@@ -197,10 +188,7 @@ fn circles_are_found_behind_other_names() {
     let sources = |last: &str| {
         [
             ("lib.rs", "mod a; mod b; mod c; pub use c::C;"),
-            (
-                "a.rs",
-                "use crate::b::{self, B}; #[cfg(test)] mod tests { use crate::a; }",
-            ),
+            ("a.rs", "use crate::b::{self, B}; #[cfg(test)] mod tests { use crate::a; }"),
             ("b/mod.rs", "mod deep;"),
             ("b/deep.rs", "use crate::C;"),
             ("c.rs", last),
@@ -209,10 +197,8 @@ fn circles_are_found_behind_other_names() {
     };
     let find = |last: &str| {
         let sources = sources(last);
-        let sources: Vec<_> = sources
-            .iter()
-            .map(|(path, text)| (Path::new(*path), text.clone()))
-            .collect();
+        let sources: Vec<_> =
+            sources.iter().map(|(path, text)| (Path::new(*path), text.clone())).collect();
         circle(&sources)
     };
     assert_eq!(find("use std::a; fn f() { b::g() }"), None);

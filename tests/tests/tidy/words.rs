@@ -5,9 +5,8 @@ use std::path::Path;
 use super::{files_with_extension, read};
 
 /// Words without a noun for the actor: a client, a member, the leader, the operator.
-const NAMELESS: [&str; 7] = [
-    "nobody", "somebody", "anybody", "whoever", "anyone", "someone", "one who",
-];
+const NAMELESS: [&str; 7] =
+    ["nobody", "somebody", "anybody", "whoever", "anyone", "someone", "one who"];
 const NAMELESS_LINES_MAX: usize = 16;
 
 /// Comments that begin with such a word give their subject last.

@@ -66,11 +66,7 @@ use crate::shared::{LocalReference, RetainPolicy};
         json_path = ".status.clusterID",
         priority = "1"
     ),
-    printcolumn(
-        name = "Age",
-        type_ = "date",
-        json_path = ".metadata.creationTimestamp"
-    )
+    printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp")
 )]
 #[x_kube(crates(kube_core = "::kube_core"))]
 #[x_kube(validation = Rule::new("self.replicas in [1, 3, 5, 7]").message("replicas must be 1, 3, 5 or 7: an even number survives no more failures than the odd number below it").field_path(".replicas"))]
@@ -179,9 +175,7 @@ impl ClusterSpec {
         self.bootstrap = BootstrapSpec {
             empty: None,
             restore: Some(RestoreBootstrap {
-                backup_ref: Some(LocalReference {
-                    name: backup.to_owned(),
-                }),
+                backup_ref: Some(LocalReference { name: backup.to_owned() }),
                 source: None,
                 bump_revision: DEFAULT_BUMP_REVISION,
             }),
@@ -197,26 +191,15 @@ impl ClusterSpec {
 
     /// The Pods that work on backups of this cluster.
     pub fn job_pods(&self) -> JobPods {
-        let Self {
-            pods,
-            jobs,
-            scheduling,
-            ..
-        } = self;
+        let Self { pods, jobs, scheduling, .. } = self;
         let jobs = jobs.clone();
         JobPods {
             service_account_name: pods.service_account_name.clone(),
             labels: pods.labels.clone(),
             annotations: pods.annotations.clone(),
-            resources: jobs
-                .resources
-                .or(self.resources.clone().map(beside_members)),
-            node_selector: jobs
-                .node_selector
-                .unwrap_or_else(|| scheduling.node_selector.clone()),
-            tolerations: jobs
-                .tolerations
-                .unwrap_or_else(|| scheduling.tolerations.clone()),
+            resources: jobs.resources.or(self.resources.clone().map(beside_members)),
+            node_selector: jobs.node_selector.unwrap_or_else(|| scheduling.node_selector.clone()),
+            tolerations: jobs.tolerations.unwrap_or_else(|| scheduling.tolerations.clone()),
             pull_secrets: self.image.pull_secrets.clone(),
             scratch: jobs.scratch,
         }
@@ -227,10 +210,7 @@ impl ClusterSpec {
 fn beside_members(of_member: ResourceRequirements) -> ResourceRequirements {
     let requests = [("cpu", "50m"), ("memory", "64Mi")];
     let requests = requests.map(|(name, amount)| (name.to_owned(), Quantity(amount.to_owned())));
-    ResourceRequirements {
-        requests: Some(BTreeMap::from(requests)),
-        ..of_member
-    }
+    ResourceRequirements { requests: Some(BTreeMap::from(requests)), ..of_member }
 }
 
 fn default_replicas() -> i32 {
@@ -336,11 +316,7 @@ pub struct BootstrapSpec {
 
 impl Default for BootstrapSpec {
     fn default() -> Self {
-        Self {
-            empty: Some(NewBootstrap {}),
-            restore: None,
-            follow: None,
-        }
+        Self { empty: Some(NewBootstrap {}), restore: None, follow: None }
     }
 }
 
@@ -469,9 +445,7 @@ fn default_delete() -> RetainPolicy {
 
 impl Default for RetainSpec {
     fn default() -> Self {
-        Self {
-            when_replaced: default_delete(),
-        }
+        Self { when_replaced: default_delete() }
     }
 }
 
@@ -504,10 +478,7 @@ pub struct SchedulingSpec {
 }
 
 fn default_topology_keys() -> Vec<String> {
-    vec![
-        "topology.kubernetes.io/zone".into(),
-        "kubernetes.io/hostname".into(),
-    ]
+    vec!["topology.kubernetes.io/zone".into(), "kubernetes.io/hostname".into()]
 }
 
 impl Default for SchedulingSpec {
@@ -612,10 +583,7 @@ fn default_compaction_retention() -> String {
 
 impl Default for CompactionSpec {
     fn default() -> Self {
-        Self {
-            mode: CompactionMode::default(),
-            retention: default_compaction_retention(),
-        }
+        Self { mode: CompactionMode::default(), retention: default_compaction_retention() }
     }
 }
 
@@ -857,10 +825,7 @@ fn default_rotation_pause() -> DurationText {
 
 impl Default for OperatorAuthority {
     fn default() -> Self {
-        Self {
-            rotation: 0,
-            rotation_pause: default_rotation_pause(),
-        }
+        Self { rotation: 0, rotation_pause: default_rotation_pause() }
     }
 }
 
@@ -1057,10 +1022,7 @@ fn default_min_free() -> QuantityText {
 
 impl Default for DefragSpec {
     fn default() -> Self {
-        Self {
-            when_free_percent: default_when_free_percent(),
-            min_free_bytes: default_min_free(),
-        }
+        Self { when_free_percent: default_when_free_percent(), min_free_bytes: default_min_free() }
     }
 }
 
@@ -1118,10 +1080,7 @@ pub struct NetworkPolicySpec {
 
 impl Default for NetworkPolicySpec {
     fn default() -> Self {
-        Self {
-            enabled: true,
-            client_pod_labels: BTreeMap::new(),
-        }
+        Self { enabled: true, client_pod_labels: BTreeMap::new() }
     }
 }
 

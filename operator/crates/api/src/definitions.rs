@@ -24,11 +24,7 @@ pub fn definitions() -> Vec<CustomResourceDefinition> {
     let limits = [
         (MetaStoreCluster::crd(), 46, "the names of members begin"),
         (MetaStoreBackup::crd(), 56, "the names of Jobs begin"),
-        (
-            MetaStoreBackupSchedule::crd(),
-            41,
-            "the names of backups begin",
-        ),
+        (MetaStoreBackupSchedule::crd(), 41, "the names of backups begin"),
     ];
     let limited = limits.map(|(definition, max, why)| with_name_limit(definition, max, why));
     let others = [MetaStoreTask::crd(), MetaStoreUser::crd()];
@@ -91,14 +87,8 @@ pub fn generated_files() -> Vec<(String, String)> {
         files.push((format!("crds/{name}"), text.clone()));
         files.push((format!("charts/metastore-operator-crds/files/{name}"), text));
     }
-    files.push((
-        "charts/metastore-cluster/values.schema.json".to_owned(),
-        values_schema(),
-    ));
-    files.push((
-        "docs/reference/metastorecluster.md".to_owned(),
-        reference_page(),
-    ));
+    files.push(("charts/metastore-cluster/values.schema.json".to_owned(), values_schema()));
+    files.push(("docs/reference/metastorecluster.md".to_owned(), reference_page()));
     files
 }
 
@@ -186,31 +176,17 @@ The kinds of `metastore.io/v1alpha1`, field by field. `kubectl explain metastore
         let schema = &definition.spec.versions[0].schema;
         let schema = serde_json::to_value(schema).expect("schemas are plain data");
         let root = &schema["openAPIV3Schema"];
-        let short: Vec<_> = definition
-            .spec
-            .names
-            .short_names
-            .iter()
-            .flatten()
-            .cloned()
-            .collect();
+        let short: Vec<_> = definition.spec.names.short_names.iter().flatten().cloned().collect();
         let kind = &definition.spec.names.kind;
         write_line(&mut page, &format!("\n## {kind}\n"));
         write_line(
             &mut page,
-            &format!(
-                "{} Short name: `{}`.",
-                text(root, "description"),
-                short.join("`, `")
-            ),
+            &format!("{} Short name: `{}`.", text(root, "description"), short.join("`, `")),
         );
         for part in ["spec", "status"] {
             let schema = &root["properties"][part];
             write_line(&mut page, &format!("\n### {kind}: {part}\n"));
-            write_line(
-                &mut page,
-                "| Field | Type | Default | What it is |\n|---|---|---|---|",
-            );
+            write_line(&mut page, "| Field | Type | Default | What it is |\n|---|---|---|---|");
             write_fields(&mut page, schema, "");
             let rules = rules_below(schema, part);
             if !rules.is_empty() {
@@ -236,11 +212,7 @@ fn text<'a>(schema: &'a Value, key: &str) -> &'a str {
 }
 
 fn write_fields(page: &mut String, schema: &Value, prefix: &str) {
-    let required: Vec<_> = schema["required"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .collect();
+    let required: Vec<_> = schema["required"].as_array().into_iter().flatten().collect();
     for (name, field) in schema["properties"].as_object().into_iter().flatten() {
         let path = format!("{prefix}{name}");
         let (kind, inner) = type_of(field);
@@ -251,22 +223,13 @@ fn write_fields(page: &mut String, schema: &Value, prefix: &str) {
             Value::Null | Value::Object(_) => String::new(),
             value => format!("`{value}`"),
         };
-        let description = text(field, "description")
-            .replace('\n', " ")
-            .replace('|', "\\|");
-        write_line(
-            page,
-            &format!("| `{path}` | {kind} | {default} | {description} |"),
-        );
+        let description = text(field, "description").replace('\n', " ").replace('|', "\\|");
+        write_line(page, &format!("| `{path}` | {kind} | {default} | {description} |"));
         // Types of Kubernetes itself are explained by Kubernetes.
         let is_foreign =
             ["resources", "affinity", "tolerations", "conditions"].contains(&name.as_str());
         if let Some(inner) = inner.filter(|_| !is_foreign) {
-            let separator = if text(field, "type") == "array" {
-                "[]."
-            } else {
-                "."
-            };
+            let separator = if text(field, "type") == "array" { "[]." } else { "." };
             write_fields(page, inner, &format!("{path}{separator}"));
         }
     }
@@ -275,11 +238,8 @@ fn write_fields(page: &mut String, schema: &Value, prefix: &str) {
 /// The type for people, and the schema of what is inside.
 fn type_of(field: &Value) -> (String, Option<&Value>) {
     if let Some(values) = field["enum"].as_array() {
-        let names: Vec<_> = values
-            .iter()
-            .filter_map(Value::as_str)
-            .map(|name| format!("`{name}`"))
-            .collect();
+        let names: Vec<_> =
+            values.iter().filter_map(Value::as_str).map(|name| format!("`{name}`")).collect();
         return (names.join(", "), None);
     }
     match text(field, "type") {

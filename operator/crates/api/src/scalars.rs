@@ -21,9 +21,7 @@ impl DurationText {
             let number_len = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
             let number: f64 = rest[..number_len].parse().ok()?;
             rest = &rest[number_len..];
-            let unit_len = rest
-                .find(|c: char| c.is_ascii_digit())
-                .unwrap_or(rest.len());
+            let unit_len = rest.find(|c: char| c.is_ascii_digit()).unwrap_or(rest.len());
             let unit_seconds = match &rest[..unit_len] {
                 "ms" => 0.001,
                 "s" => 1.0,
@@ -88,9 +86,7 @@ impl QuantityText {
 
 /// Reads a quantity of Kubernetes, rounded up to whole units.
 pub fn quantity_units(text: &str) -> Option<u64> {
-    let number_len = text
-        .find(|c: char| !c.is_ascii_digit() && c != '.')
-        .unwrap_or(text.len());
+    let number_len = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
     let number: f64 = text[..number_len].parse().ok()?;
     let factor = match &text[number_len..] {
         "" => 1.0,

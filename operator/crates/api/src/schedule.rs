@@ -23,24 +23,12 @@ use crate::shared::LocalReference;
     derive = "PartialEq",
     crates(kube_core = "::kube_core"),
     doc = "When a MetaStoreCluster is backed up, and which backups are kept.",
-    printcolumn(
-        name = "Cluster",
-        type_ = "string",
-        json_path = ".spec.clusterRef.name"
-    ),
+    printcolumn(name = "Cluster", type_ = "string", json_path = ".spec.clusterRef.name"),
     printcolumn(name = "Schedule", type_ = "string", json_path = ".spec.schedule"),
     printcolumn(name = "Suspend", type_ = "boolean", json_path = ".spec.suspend"),
     printcolumn(name = "Last", type_ = "string", json_path = ".status.lastSuccessful"),
-    printcolumn(
-        name = "Next",
-        type_ = "string",
-        json_path = ".status.nextScheduleTime"
-    ),
-    printcolumn(
-        name = "Age",
-        type_ = "date",
-        json_path = ".metadata.creationTimestamp"
-    )
+    printcolumn(name = "Next", type_ = "string", json_path = ".status.nextScheduleTime"),
+    printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp")
 )]
 #[x_kube(crates(kube_core = "::kube_core"))]
 #[x_kube(validation = Rule::new("self.clusterRef == oldSelf.clusterRef").message("clusterRef is immutable").field_path(".clusterRef"))]
@@ -118,13 +106,7 @@ fn default_keep_last() -> u32 {
 
 impl Default for RetentionSpec {
     fn default() -> Self {
-        Self {
-            keep_last: default_keep_last(),
-            hourly: 0,
-            daily: 0,
-            weekly: 0,
-            monthly: 0,
-        }
+        Self { keep_last: default_keep_last(), hourly: 0, daily: 0, weekly: 0, monthly: 0 }
     }
 }
 

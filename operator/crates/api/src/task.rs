@@ -24,18 +24,10 @@ use crate::shared::LocalReference;
     derive = "PartialEq",
     crates(kube_core = "::kube_core"),
     doc = "One operation on a MetaStoreCluster that is done once and leaves a record.",
-    printcolumn(
-        name = "Cluster",
-        type_ = "string",
-        json_path = ".spec.clusterRef.name"
-    ),
+    printcolumn(name = "Cluster", type_ = "string", json_path = ".spec.clusterRef.name"),
     printcolumn(name = "Phase", type_ = "string", json_path = ".status.phase"),
     printcolumn(name = "Result", type_ = "string", json_path = ".status.result"),
-    printcolumn(
-        name = "Age",
-        type_ = "date",
-        json_path = ".metadata.creationTimestamp"
-    )
+    printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp")
 )]
 #[x_kube(crates(kube_core = "::kube_core"))]
 #[x_kube(validation = Rule::new("[has(self.defrag), has(self.compact), has(self.moveLeader), has(self.replaceMember), has(self.recoverQuorum), has(self.restoreInPlace), has(self.verifyConsistency), has(self.takeConnections), has(self.returnConnections), has(self.takeover)].filter(x, x).size() == 1").message("exactly one of defrag, compact, moveLeader, replaceMember, recoverQuorum, restoreInPlace, verifyConsistency, takeConnections, returnConnections and takeover must be set"))]

@@ -15,11 +15,7 @@ fn generated_files_are_fresh() {
     for (name, wanted) in generated_files() {
         let found = std::fs::read_to_string(root.join(&name)).unwrap_or_default();
         assert!(found == wanted, "{name} is stale: run `make fix`");
-        assert!(
-            wanted.len() < SIZE_MAX_BYTES,
-            "{name} has {} bytes",
-            wanted.len()
-        );
+        assert!(wanted.len() < SIZE_MAX_BYTES, "{name} has {} bytes", wanted.len());
     }
 }
 
@@ -41,9 +37,5 @@ fn every_field_is_documented() {
         let schema = &schema["openAPIV3Schema"]["properties"]["spec"];
         check(schema, &definition.spec.names.kind, &mut problems);
     }
-    assert!(
-        problems.is_empty(),
-        "not documented: {}",
-        problems.join(", ")
-    );
+    assert!(problems.is_empty(), "not documented: {}", problems.join(", "));
 }

@@ -23,13 +23,7 @@ struct Case {
 
 /// A rule about an object, whatever there was before.
 fn always(kind: &'static str, words: &'static str, accepted: Value, refused: Value) -> Case {
-    Case {
-        kind,
-        words,
-        old: None,
-        accepted,
-        refused,
-    }
+    Case { kind, words, old: None, accepted, refused }
 }
 
 /// A rule about a change.
@@ -40,13 +34,7 @@ fn change(
     accepted: Value,
     refused: Value,
 ) -> Case {
-    Case {
-        kind,
-        words,
-        old: Some(old),
-        accepted,
-        refused,
-    }
+    Case { kind, words, old: Some(old), accepted, refused }
 }
 
 /// In a spec of a case: the name of the object, for rules about names.
@@ -327,11 +315,7 @@ fn each_rule_accepts_and_refuses_when_an_object_is_made_and_when_it_is_changed()
         match &case.old {
             Some(old) => {
                 let none = Vec::<String>::new();
-                assert_eq!(
-                    refusals(&schema, &case.accepted, Some(old)),
-                    none,
-                    "{words}"
-                );
+                assert_eq!(refusals(&schema, &case.accepted, Some(old)), none, "{words}");
                 assert!(is_refused(&case.refused, Some(old)), "{kind}: {words}");
                 // It is about a change: as a new object, both are good.
                 assert_eq!(refusals(&schema, &case.accepted, None), none, "{words}");
@@ -373,11 +357,7 @@ fn a_cluster_can_be_restored_while_members_change_to_tls() {
 #[test]
 fn no_rule_is_without_a_case() {
     fn collect(schema: &Value, messages: &mut BTreeSet<String>) {
-        for rule in schema["x-kubernetes-validations"]
-            .as_array()
-            .into_iter()
-            .flatten()
-        {
+        for rule in schema["x-kubernetes-validations"].as_array().into_iter().flatten() {
             messages.insert(rule["message"].as_str().unwrap().to_owned());
         }
         for inner in schema["properties"].as_object().into_iter().flatten() {
@@ -394,9 +374,8 @@ fn no_rule_is_without_a_case() {
         collect(&schema(kind), &mut messages);
         rules += messages.len();
         for message in messages {
-            let is_covered = cases
-                .iter()
-                .any(|case| case.kind == kind && message.starts_with(case.words));
+            let is_covered =
+                cases.iter().any(|case| case.kind == kind && message.starts_with(case.words));
             assert!(is_covered, "{kind}: {message}");
         }
     }

@@ -178,11 +178,7 @@ impl Action {
     }
 
     pub(crate) fn set_start(name: &str, start: Start, member_id: Option<u64>) -> Self {
-        Self::SetStart {
-            name: name.to_owned(),
-            start,
-            member_id,
-        }
+        Self::SetStart { name: name.to_owned(), start, member_id }
     }
 
     pub(crate) fn roll(name: &str) -> Self {

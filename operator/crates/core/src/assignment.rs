@@ -38,10 +38,7 @@ impl Assignment {
     /// Returns the assignment after a look by the installation `own`, which may change the cluster only if it is the holder then.
     /// `found` is the assignment before; `None`: the cluster has none.
     pub fn next(found: Option<&Self>, own: &str, now: Timestamp) -> Self {
-        let taken = Self {
-            holder: own.to_owned(),
-            candidate: None,
-        };
+        let taken = Self { holder: own.to_owned(), candidate: None };
         let Some(found) = found else { return taken };
         let mut next = found.clone();
         let candidate = next.candidate.as_mut();
@@ -64,11 +61,7 @@ impl Assignment {
                 return taken;
             }
         }
-        next.candidate = Some(Candidate {
-            name: own.to_owned(),
-            is_refused: false,
-            since: now,
-        });
+        next.candidate = Some(Candidate { name: own.to_owned(), is_refused: false, since: now });
         next
     }
 

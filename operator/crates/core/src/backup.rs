@@ -103,12 +103,7 @@ pub fn decide_backup(
     seen: &BackupObservation,
     now: Timestamp,
 ) -> BackupDecision {
-    let mut next = Next {
-        spec,
-        seen,
-        now,
-        status: seen.status.clone(),
-    };
+    let mut next = Next { spec, seen, now, status: seen.status.clone() };
     next.status.observed_generation = Some(seen.generation);
     let action = if seen.is_expired {
         next.leave()
@@ -133,12 +128,7 @@ pub fn after_refused_job(
     now: Timestamp,
 ) -> (BackupStatus, Duration) {
     let status = seen.status.clone();
-    let mut next = Next {
-        spec,
-        seen,
-        now,
-        status,
-    };
+    let mut next = Next { spec, seen, now, status };
     let (kind, is_so) = match purpose {
         JobPurpose::Backup => (conditions::COMPLETE, None),
         JobPurpose::Verify => (conditions::VERIFIED, None),
@@ -166,15 +156,7 @@ impl Next<'_> {
     ) {
         let generation = self.seen.generation;
         let old = &self.status.conditions;
-        let new = condition(
-            kind,
-            is_so.into(),
-            reason,
-            message.into(),
-            generation,
-            old,
-            self.now,
-        );
+        let new = condition(kind, is_so.into(), reason, message.into(), generation, old, self.now);
         self.status.conditions.retain(|old| old.type_ != kind);
         self.status.conditions.push(new);
     }
@@ -322,11 +304,7 @@ impl Next<'_> {
 
     /// A Job for the artifact that is there.
     fn start(&self, purpose: JobPurpose) -> BackupAction {
-        BackupAction::Start {
-            purpose,
-            artifact: self.artifact(),
-            member: String::new(),
-        }
+        BackupAction::Start { purpose, artifact: self.artifact(), member: String::new() }
     }
 
     /// Deletes the artifact first, then the object.
@@ -355,12 +333,7 @@ impl Next<'_> {
 
     /// Reports in the status that the artifact cannot be deleted. Returns the time until the next look.
     fn postpone_deletion(&mut self, message: &str) -> Duration {
-        self.say(
-            conditions::DELETED,
-            false,
-            reasons::DELETION_FAILED,
-            message,
-        );
+        self.say(conditions::DELETED, false, reasons::DELETION_FAILED, message);
         let pause = self.age_of_last_condition();
         let pause = pause.clamp(DELETION_RETRY_MIN, DELETION_RETRY_MAX);
         let next = Time(self.now + pause);

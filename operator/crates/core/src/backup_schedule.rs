@@ -71,15 +71,7 @@ pub fn decide_schedule(
     let ready = |is_so: bool, reason: &str, message: String| {
         let old = &seen.status.conditions;
         let kind = conditions::READY;
-        vec![condition(
-            kind,
-            Some(is_so),
-            reason,
-            message,
-            seen.generation,
-            old,
-            now,
-        )]
+        vec![condition(kind, Some(is_so), reason, message, seen.generation, old, now)]
     };
     let timetable = match Schedule::parse(&spec.schedule, &spec.time_zone) {
         Ok(timetable) => timetable,
@@ -149,12 +141,8 @@ fn due_backup(
     if !is_asked && (spec.suspend || (!is_first && due.is_none())) {
         return None;
     }
-    let is_open = |phase| {
-        matches!(
-            phase,
-            JobPhase::Pending | JobPhase::Running | JobPhase::Verifying
-        )
-    };
+    let is_open =
+        |phase| matches!(phase, JobPhase::Pending | JobPhase::Running | JobPhase::Verifying);
     let is_busy = seen.backups.iter().any(|backup| is_open(backup.phase));
     let must_wait = is_busy && spec.concurrency_policy == ConcurrencyPolicy::Forbid;
     // A time that is skipped is over, too. A wish is not.

@@ -29,11 +29,7 @@ pub fn classify(observation: &Observation) -> Class {
     let mut ids = observation.answers().map(|answer| answer.cluster_id);
     let first_id = ids.next();
     let expected = identity.cluster_id.or(first_id);
-    if first_id
-        .into_iter()
-        .chain(ids)
-        .any(|id| Some(id) != expected)
-    {
+    if first_id.into_iter().chain(ids).any(|id| Some(id) != expected) {
         return Class::SplitBrain;
     }
     let any_pod_ready = observation
@@ -51,16 +47,9 @@ pub fn classify(observation: &Observation) -> Class {
         return Class::QuorumLost;
     };
     let voters: Vec<_> = list.iter().filter(|member| !member.is_learner).collect();
-    let healthy = voters
-        .iter()
-        .filter(|voter| is_healthy(observation, voter))
-        .count();
+    let healthy = voters.iter().filter(|voter| is_healthy(observation, voter)).count();
     // The list is a linearizable answer, so there is a quorum, even if the operator reaches only one member.
-    if healthy < voters.len() {
-        Class::Degraded
-    } else {
-        Class::Healthy
-    }
+    if healthy < voters.len() { Class::Degraded } else { Class::Healthy }
 }
 
 /// Whether this member of the list serves.
@@ -91,10 +80,7 @@ pub(crate) fn member_of<'a>(
     observation: &'a Observation,
     listed: &ListedMember,
 ) -> Option<&'a MemberObservation> {
-    observation
-        .members
-        .iter()
-        .find(|member| belongs_together(observation, member, listed))
+    observation.members.iter().find(|member| belongs_together(observation, member, listed))
 }
 
 /// The member of the list that a StatefulSet stands for.
@@ -102,11 +88,7 @@ pub(crate) fn listed_of<'a>(
     observation: &'a Observation,
     member: &MemberObservation,
 ) -> Option<&'a ListedMember> {
-    observation
-        .list
-        .as_ref()?
-        .iter()
-        .find(|listed| belongs_together(observation, member, listed))
+    observation.list.as_ref()?.iter().find(|listed| belongs_together(observation, member, listed))
 }
 
 fn belongs_together(

@@ -86,11 +86,5 @@ pub fn decide(spec: &ClusterSpec, seen: &Observation, now: Timestamp) -> Decisio
         Step::Act { action, why } => (action, why, ACTED_INTERVAL),
         Step::Hold { why, interval, .. } => (Action::Wait(interval), why, interval),
     };
-    Decision {
-        status: status(&context, &why),
-        action,
-        why: why.text,
-        requeue_after,
-        is_refused,
-    }
+    Decision { status: status(&context, &why), action, why: why.text, requeue_after, is_refused }
 }

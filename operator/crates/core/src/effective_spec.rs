@@ -83,11 +83,7 @@ impl EffectiveSpec {
                 _ => quota,
             };
         }
-        Self {
-            spec,
-            smallest_volume_bytes,
-            good_template: None,
-        }
+        Self { spec, smallest_volume_bytes, good_template: None }
     }
 
     /// Returns the spec that is followed instead of this one, and why: reason and message. `seen` was observed with this
@@ -133,10 +129,8 @@ impl EffectiveSpec {
         if !good.auth.enabled && seen.is_auth_enabled != Some(false) {
             good.auth = self.spec.auth.clone();
         }
-        let good = Self {
-            good_template: identity.good_template.clone(),
-            ..Self::new(&good, around)
-        };
+        let good =
+            Self { good_template: identity.good_template.clone(), ..Self::new(&good, around) };
         Some((why, good))
     }
 }

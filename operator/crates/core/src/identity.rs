@@ -60,10 +60,9 @@ pub fn change_identity(
                 good_spec: identity.good_spec,
                 good_template: identity.good_template,
                 bad_template: identity.bad_template,
-                restore: identity.restore.map(|record| RestoreRecord {
-                    is_clearing: false,
-                    ..record
-                }),
+                restore: identity
+                    .restore
+                    .map(|record| RestoreRecord { is_clearing: false, ..record }),
                 ..Identity::default()
             };
         }

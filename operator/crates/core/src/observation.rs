@@ -101,9 +101,7 @@ impl Observation {
 
     /// The answers of all members that answered.
     pub fn answers(&self) -> impl Iterator<Item = &MemberAnswer> {
-        self.members
-            .iter()
-            .filter_map(|member| member.probe.answer())
+        self.members.iter().filter_map(|member| member.probe.answer())
     }
 
     /// Whether clients may be led to the members: not before there is a cluster, nor while authentication is still to be
@@ -136,10 +134,7 @@ impl Observation {
 
     /// Id of the leader. `None`: no member names one, or they name different ones.
     pub fn leader_id(&self) -> Option<u64> {
-        let mut leaders = self
-            .answers()
-            .map(|answer| answer.leader_id)
-            .filter(|id| *id != 0);
+        let mut leaders = self.answers().map(|answer| answer.leader_id).filter(|id| *id != 0);
         let first = leaders.next()?;
         leaders.all(|id| id == first).then_some(first)
     }

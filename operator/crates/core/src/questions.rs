@@ -65,10 +65,8 @@ pub(crate) fn wanted_voters(context: &Context<'_>) -> usize {
 /// Would the healthy voters be a quorum without this one?
 pub(crate) fn may_remove(seen: &Observation, voter: &ListedMember) -> bool {
     let voters = voters(seen);
-    let healthy_others = voters
-        .iter()
-        .filter(|other| other.id != voter.id && is_healthy(seen, other))
-        .count();
+    let healthy_others =
+        voters.iter().filter(|other| other.id != voter.id && is_healthy(seen, other)).count();
     removal_keeps_quorum(voters.len(), healthy_others)
 }
 
@@ -180,14 +178,12 @@ pub(crate) fn is_on_trial(context: &Context<'_>, member: &MemberObservation) -> 
 /// Why a member does not serve, in the words of Kubernetes or of the member. `None`: nothing is known.
 pub(crate) fn why_down(context: &Context<'_>, member: &MemberObservation) -> Option<String> {
     let is_unattended = |pod: &PodObservation| {
-        pod.unattended_since
-            .is_some_and(|since| context.is_older(since, NODE_REACTION))
+        pod.unattended_since.is_some_and(|since| context.is_older(since, NODE_REACTION))
     };
     match (&member.probe, &member.pod) {
-        (_, Some(pod)) if is_unattended(pod) => Some(format!(
-            "its node {} does not react",
-            pod.node.as_deref().unwrap_or("(unknown)")
-        )),
+        (_, Some(pod)) if is_unattended(pod) => {
+            Some(format!("its node {} does not react", pod.node.as_deref().unwrap_or("(unknown)")))
+        }
         (_, Some(pod)) if pod.waiting_reason.is_some() => pod.waiting_reason.clone(),
         (_, None) => Some(match &member.refusal {
             Some(refusal) => refusal.clone(),
@@ -286,10 +282,7 @@ pub(crate) fn why_failed(context: &Context<'_>, voter: &ListedMember) -> Option<
         return None;
     }
     let waiting = pod.waiting_reason.as_deref().unwrap_or_default();
-    if NEVER_STARTED
-        .iter()
-        .any(|reason| waiting.starts_with(reason))
-    {
+    if NEVER_STARTED.iter().any(|reason| waiting.starts_with(reason)) {
         return None;
     }
     let since = failing_since(seen, member)?;
@@ -347,8 +340,7 @@ pub(crate) fn is_on_lost_node(context: &Context<'_>, member: &MemberObservation)
 /// Members whose replacement began within the last hour.
 fn recent_replacements<'a>(context: &'a Context<'_>) -> impl Iterator<Item = &'a str> {
     let all = context.identity.replacements.iter();
-    all.filter(|(_, at)| !context.is_older(*at, REPLACEMENT_WINDOW))
-        .map(|(name, _)| name.as_str())
+    all.filter(|(_, at)| !context.is_older(*at, REPLACEMENT_WINDOW)).map(|(name, _)| name.as_str())
 }
 
 /// Whether the replacement of this member was counted.

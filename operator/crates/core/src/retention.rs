@@ -56,11 +56,7 @@ fn expired_of_cluster(
     };
     let verified = complete.iter().find(|backup| backup.is_verified);
     let mut kept = kept_by_rules(&complete, rules, time_zone);
-    kept.extend(kept_by_rules(
-        &newest_first(|backup| backup.is_doubtful),
-        rules,
-        time_zone,
-    ));
+    kept.extend(kept_by_rules(&newest_first(|backup| backup.is_doubtful), rules, time_zone));
     kept.insert(&newest.name);
     kept.extend(verified.map(|backup| backup.name.as_str()));
     let is_expired = |backup: &&&KeptBackup| {
@@ -116,13 +112,7 @@ mod tests {
     }
 
     fn rules(keep_last: u32, hourly: u32, daily: u32, weekly: u32, monthly: u32) -> RetentionSpec {
-        RetentionSpec {
-            keep_last,
-            hourly,
-            daily,
-            weekly,
-            monthly,
-        }
+        RetentionSpec { keep_last, hourly, daily, weekly, monthly }
     }
 
     #[test]
@@ -135,31 +125,19 @@ mod tests {
         ]);
         let gone = |rules| expired(&all, &rules, &TimeZone::UTC);
         assert_eq!(gone(rules(4, 0, 0, 0, 0)), Vec::<String>::new());
-        assert_eq!(
-            gone(rules(0, 0, 2, 0, 0)),
-            ["2026-01-31T23:00:00Z", "2026-02-01T01:00:00Z"]
-        );
-        assert_eq!(
-            gone(rules(0, 0, 0, 0, 2)),
-            ["2026-02-01T01:00:00Z", "2026-02-01T02:00:00Z"]
-        );
+        assert_eq!(gone(rules(0, 0, 2, 0, 0)), ["2026-01-31T23:00:00Z", "2026-02-01T01:00:00Z"]);
+        assert_eq!(gone(rules(0, 0, 0, 0, 2)), ["2026-02-01T01:00:00Z", "2026-02-01T02:00:00Z"]);
         assert_eq!(gone(rules(0, 0, 0, 0, 0)).len(), 3);
     }
 
     #[test]
     fn the_last_complete_backup_always_stays() {
-        let mut all = backups(&[
-            "2026-01-01T00:00:00Z",
-            "2026-01-02T00:00:00Z",
-            "2026-01-03T00:00:00Z",
-        ]);
+        let mut all =
+            backups(&["2026-01-01T00:00:00Z", "2026-01-02T00:00:00Z", "2026-01-03T00:00:00Z"]);
         all[0].is_complete = false;
         all[2].is_complete = false;
         // An older failure goes, a newer one stays to be looked at.
-        assert_eq!(
-            expired(&all, &rules(0, 0, 0, 0, 0), &TimeZone::UTC),
-            ["2026-01-01T00:00:00Z"]
-        );
+        assert_eq!(expired(&all, &rules(0, 0, 0, 0, 0), &TimeZone::UTC), ["2026-01-01T00:00:00Z"]);
     }
 
     /// For weeks, the Pods that verify were evicted.
@@ -176,14 +154,8 @@ mod tests {
             backup.is_complete = false;
             backup.is_doubtful = true;
         }
-        assert_eq!(
-            expired(&all, &rules(2, 0, 0, 0, 0), &TimeZone::UTC),
-            ["2026-01-02T00:00:00Z"]
-        );
-        assert_eq!(
-            expired(&all, &rules(0, 0, 3, 0, 0), &TimeZone::UTC).len(),
-            0
-        );
+        assert_eq!(expired(&all, &rules(2, 0, 0, 0, 0), &TimeZone::UTC), ["2026-01-02T00:00:00Z"]);
+        assert_eq!(expired(&all, &rules(0, 0, 3, 0, 0), &TimeZone::UTC).len(), 0);
     }
 
     #[test]
@@ -204,15 +176,9 @@ mod tests {
 
     #[test]
     fn the_newest_verified_backup_stays() {
-        let mut all = backups(&[
-            "2026-01-01T00:00:00Z",
-            "2026-01-02T00:00:00Z",
-            "2026-01-03T00:00:00Z",
-        ]);
+        let mut all =
+            backups(&["2026-01-01T00:00:00Z", "2026-01-02T00:00:00Z", "2026-01-03T00:00:00Z"]);
         all[1].is_verified = true;
-        assert_eq!(
-            expired(&all, &rules(1, 0, 0, 0, 0), &TimeZone::UTC),
-            ["2026-01-01T00:00:00Z"]
-        );
+        assert_eq!(expired(&all, &rules(1, 0, 0, 0, 0), &TimeZone::UTC), ["2026-01-01T00:00:00Z"]);
     }
 }

@@ -27,11 +27,7 @@ pub struct Rollouts {
 impl Rollouts {
     /// At most so many clusters at the same time. 0: no limit.
     pub fn new(clusters_max: usize) -> Self {
-        Self {
-            clusters_max,
-            first_look: None,
-            clusters: BTreeSet::new(),
-        }
+        Self { clusters_max, first_look: None, clusters: BTreeSet::new() }
     }
 
     /// Whether the members of this cluster may restart. Notes when they have, and when they are in the middle of it. A cluster that

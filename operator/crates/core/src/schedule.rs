@@ -48,10 +48,9 @@ pub fn window_is_open(window: &Option<MaintenanceWindow>, now: Timestamp) -> boo
     let Some(window) = window else {
         return true;
     };
-    let (Ok(schedule), Some(duration)) = (
-        Schedule::parse(&window.schedule, &window.time_zone),
-        window.duration.parse(),
-    ) else {
+    let (Ok(schedule), Some(duration)) =
+        (Schedule::parse(&window.schedule, &window.time_zone), window.duration.parse())
+    else {
         return false;
     };
     schedule
@@ -97,15 +96,7 @@ mod tests {
 
     #[test]
     fn mistakes_are_named() {
-        assert!(
-            Schedule::parse("61 * * * *", "UTC")
-                .unwrap_err()
-                .contains("61 * * * *")
-        );
-        assert!(
-            Schedule::parse("* * * * *", "Mars/Base")
-                .unwrap_err()
-                .contains("Mars/Base")
-        );
+        assert!(Schedule::parse("61 * * * *", "UTC").unwrap_err().contains("61 * * * *"));
+        assert!(Schedule::parse("* * * * *", "Mars/Base").unwrap_err().contains("Mars/Base"));
     }
 }

@@ -43,9 +43,7 @@ pub(crate) fn status(context: &Context<'_>, why: &Why) -> ClusterStatus {
         cluster_id: cluster_id.map(|id| format!("{id:x}")),
         leader: seen.leader_name(),
         version: oldest_version(seen),
-        storage_version: storage_versions
-            .find(|version| !version.is_empty())
-            .cloned(),
+        storage_version: storage_versions.find(|version| !version.is_empty()).cloned(),
         replicas: to_i32(seen.members.len()),
         ready_replicas: to_i32(ready),
         voters: to_i32(voters),
@@ -64,9 +62,10 @@ pub(crate) fn status(context: &Context<'_>, why: &Why) -> ClusterStatus {
         capacity: capacity(seen),
         alarms: alarms(seen),
         backup: backup(seen),
-        certificates: seen.certificates.is_enabled.then(|| CertificatesStatus {
-            next_expiry: seen.certificates.next_expiry.map(Time),
-        }),
+        certificates: seen
+            .certificates
+            .is_enabled
+            .then(|| CertificatesStatus { next_expiry: seen.certificates.next_expiry.map(Time) }),
         endpoints: Some(endpoints(context)),
         conditions: Vec::new(),
     };
@@ -127,10 +126,7 @@ fn member_state(
 ) -> (MemberState, Option<String>) {
     let seen = context.seen;
     if member.is_fenced {
-        return (
-            MemberState::Fenced,
-            Some("stopped until it is replaced".into()),
-        );
+        return (MemberState::Fenced, Some("stopped until it is replaced".into()));
     }
     if member.wanted_replicas == 0 {
         return (MemberState::Stopped, None);
@@ -144,11 +140,7 @@ fn member_state(
     }
     let message = why_down(context, member);
     let is_new = member.phase != MemberPhase::Running || listed.is_some_and(|m| m.is_learner);
-    if is_new {
-        (MemberState::Starting, message)
-    } else {
-        (MemberState::Unhealthy, message)
-    }
+    if is_new { (MemberState::Starting, message) } else { (MemberState::Unhealthy, message) }
 }
 
 fn oldest_version(seen: &Observation) -> Option<String> {
@@ -165,11 +157,7 @@ fn capacity(seen: &Observation) -> Option<CapacityStatus> {
     Some(CapacityStatus {
         quota_bytes: quota,
         db_size_max: format!("{}Mi", (largest + (1 << 20) - 1) >> 20),
-        quota_used_percent: if quota > 0 {
-            largest.saturating_mul(100) / quota
-        } else {
-            0
-        },
+        quota_used_percent: if quota > 0 { largest.saturating_mul(100) / quota } else { 0 },
     })
 }
 
@@ -204,11 +192,7 @@ fn endpoints(context: &Context<'_>) -> EndpointsStatus {
             "" => String::new(),
             domain => format!(".{domain}"),
         };
-        format!(
-            "{scheme}://{service}.{}.svc{domain}:{}",
-            seen.namespace,
-            names::CLIENT_PORT
-        )
+        format!("{scheme}://{service}.{}.svc{domain}:{}", seen.namespace, names::CLIENT_PORT)
     };
     EndpointsStatus {
         client: address(&seen.cluster),
@@ -243,11 +227,7 @@ struct Fact {
 
 impl Fact {
     fn new(is_so: bool, reason: &str, message: impl Into<String>) -> Self {
-        Self {
-            is_so: Some(is_so),
-            reason: reason.to_owned(),
-            message: message.into(),
-        }
+        Self { is_so: Some(is_so), reason: reason.to_owned(), message: message.into() }
     }
 
     fn as_expected(message: impl Into<String>) -> Self {
@@ -255,11 +235,7 @@ impl Fact {
     }
 
     fn unknown(reason: &str, message: impl Into<String>) -> Self {
-        Self {
-            is_so: None,
-            reason: reason.to_owned(),
-            message: message.into(),
-        }
+        Self { is_so: None, reason: reason.to_owned(), message: message.into() }
     }
 }
 
@@ -311,10 +287,7 @@ pub fn condition(
     let last_transition_time = previous
         .iter()
         .find(|previous| previous.type_ == kind && previous.status == status)
-        .map_or_else(
-            || Time(to_seconds(now)),
-            |previous| previous.last_transition_time.clone(),
-        );
+        .map_or_else(|| Time(to_seconds(now)), |previous| previous.last_transition_time.clone());
     Condition {
         type_: kind.to_owned(),
         status: status.to_owned(),
@@ -347,11 +320,9 @@ fn accepted(context: &Context<'_>) -> Fact {
 fn available(context: &Context<'_>, why: &Why) -> Fact {
     let seen = context.seen;
     match context.class {
-        _ if context.spec.hibernated => Fact::new(
-            false,
-            reasons::HIBERNATED,
-            "every member is stopped on purpose",
-        ),
+        _ if context.spec.hibernated => {
+            Fact::new(false, reasons::HIBERNATED, "every member is stopped on purpose")
+        }
         Class::Uninitialized | Class::Forming => {
             Fact::new(false, reasons::FORMING, why.text.clone())
         }
@@ -359,19 +330,16 @@ fn available(context: &Context<'_>, why: &Why) -> Fact {
             let service = format!("Service/{}", seen.cluster);
             // People wait for this condition, and then connect.
             match !seen.may_serve_clients(context.spec) || seen.stale_objects.contains(&service) {
-                true => Fact::new(
-                    false,
-                    reasons::FORMING,
-                    "the Service for clients does not exist yet",
-                ),
+                true => {
+                    Fact::new(false, reasons::FORMING, "the Service for clients does not exist yet")
+                }
                 false => Fact::as_expected("the cluster has a quorum"),
             }
         }
         Class::Unreachable => Fact::unknown(reasons::UNREACHABLE, UNREACHABLE_TEXT),
-        Class::SplitBrain => Fact::unknown(
-            reasons::SPLIT_BRAIN_SUSPECTED,
-            "members belong to different clusters",
-        ),
+        Class::SplitBrain => {
+            Fact::unknown(reasons::SPLIT_BRAIN_SUSPECTED, "members belong to different clusters")
+        }
         Class::QuorumLost => {
             let answers = seen.answers().count();
             let reason = if answers * 2 > seen.members.len() && seen.leader_id().is_none() {
@@ -379,11 +347,7 @@ fn available(context: &Context<'_>, why: &Why) -> Fact {
             } else {
                 reasons::QUORUM_LOST
             };
-            Fact::new(
-                false,
-                reason,
-                format!("{answers} of {} members answer", seen.members.len()),
-            )
+            Fact::new(false, reason, format!("{answers} of {} members answer", seen.members.len()))
         }
     }
 }
@@ -393,18 +357,12 @@ fn progressing(context: &Context<'_>, status: &ClusterStatus) -> Fact {
         return Fact::new(false, reasons::IDLE, "nothing to do");
     };
     let limit = context.spec.progress_deadline.or(Duration::from_secs(600));
-    let started = operation
-        .started_at
-        .as_ref()
-        .map_or(context.now, |time| time.0);
+    let started = operation.started_at.as_ref().map_or(context.now, |time| time.0);
     if context.now > started && context.now.duration_since(started).unsigned_abs() > limit {
         return Fact::new(
             false,
             reasons::PROGRESS_DEADLINE_EXCEEDED,
-            format!(
-                "{} since {started}: {}",
-                operation.operation, operation.step
-            ),
+            format!("{} since {started}: {}", operation.operation, operation.step),
         );
     }
     Fact::new(true, &operation.operation, operation.step.clone())
@@ -416,25 +374,13 @@ fn degraded(context: &Context<'_>, why: &Why, status: &ClusterStatus) -> Fact {
         return Fact::new(true, reason, why.text.clone());
     }
     if context.spec.hibernated {
-        return Fact::new(
-            false,
-            reasons::HIBERNATED,
-            "every member is stopped on purpose",
-        );
+        return Fact::new(false, reasons::HIBERNATED, "every member is stopped on purpose");
     }
     if seen.alarm(AlarmKind::Corrupt).is_some() {
-        return Fact::new(
-            true,
-            reasons::CORRUPT,
-            "a member's data differs from the others'",
-        );
+        return Fact::new(true, reasons::CORRUPT, "a member's data differs from the others'");
     }
     if seen.alarm(AlarmKind::Nospace).is_some() {
-        return Fact::new(
-            true,
-            reasons::NOSPACE,
-            "the store is full and refuses writes",
-        );
+        return Fact::new(true, reasons::NOSPACE, "the store is full and refuses writes");
     }
     // One that restarts for a new template will be back in a moment.
     let is_rolled = |name: &str| {
@@ -470,11 +416,7 @@ fn degraded(context: &Context<'_>, why: &Why, status: &ClusterStatus) -> Fact {
     };
     if let Some(slow) = status.members.iter().find(is_slow) {
         let message = slow.message.as_deref().unwrap_or_default();
-        return Fact::new(
-            true,
-            reasons::MEMBER_SLOW,
-            format!("{}: {message}", slow.name),
-        );
+        return Fact::new(true, reasons::MEMBER_SLOW, format!("{}: {message}", slow.name));
     }
     if let Some(rival) = &seen.rival {
         let message = format!(
@@ -493,11 +435,7 @@ fn all_members_ready(context: &Context<'_>, status: &ClusterStatus) -> Fact {
     if is_so {
         Fact::as_expected("every member serves")
     } else {
-        Fact::new(
-            false,
-            reasons::MEMBERS_NOT_READY,
-            format!("{} members are ready", status.ready),
-        )
+        Fact::new(false, reasons::MEMBERS_NOT_READY, format!("{} members are ready", status.ready))
     }
 }
 
@@ -508,9 +446,7 @@ fn all_members_updated(context: &Context<'_>) -> Fact {
         .iter()
         .filter(|m| {
             m.template_hash != context.seen.wanted_template_hash
-                || m.pod
-                    .as_ref()
-                    .is_some_and(|pod| pod.template_hash != m.template_hash)
+                || m.pod.as_ref().is_some_and(|pod| pod.template_hash != m.template_hash)
         })
         .map(|m| m.name.as_str())
         .collect();
@@ -542,21 +478,14 @@ fn cluster_id_consistent(context: &Context<'_>) -> Fact {
 fn storage_healthy(context: &Context<'_>, status: &ClusterStatus) -> Fact {
     let seen = context.seen;
     if seen.alarm(AlarmKind::Nospace).is_some() {
-        return Fact::new(
-            false,
-            reasons::NOSPACE,
-            "the store is full and refuses writes",
-        );
+        return Fact::new(false, reasons::NOSPACE, "the store is full and refuses writes");
     }
     let is_running = |m: &&MemberObservation| m.wanted_replicas != 0;
     let leaving = seen.members.iter().filter(is_running);
     let leaving = leaving.filter(|m| is_losing_volume(m) || has_lost_volume(m));
     let leaving: Vec<_> = leaving.map(|m| m.name.as_str()).collect();
     if !leaving.is_empty() {
-        let message = format!(
-            "the volume is gone, or goes with its Pod: {}",
-            leaving.join(", ")
-        );
+        let message = format!("the volume is gone, or goes with its Pod: {}", leaving.join(", "));
         return Fact::new(false, reasons::CLAIM_DELETED, message);
     }
     let members = seen.members.iter();
@@ -591,18 +520,10 @@ fn storage_healthy(context: &Context<'_>, status: &ClusterStatus) -> Fact {
 fn backup_healthy(context: &Context<'_>) -> Fact {
     let backups = &context.seen.backups;
     if let Some(name) = &backups.verification_failed {
-        return Fact::new(
-            false,
-            reasons::VERIFICATION_FAILED,
-            format!("see the backup {name}"),
-        );
+        return Fact::new(false, reasons::VERIFICATION_FAILED, format!("see the backup {name}"));
     }
     if let Some(name) = &backups.last_failed {
-        return Fact::new(
-            false,
-            reasons::BACKUP_FAILED,
-            format!("see the backup {name}"),
-        );
+        return Fact::new(false, reasons::BACKUP_FAILED, format!("see the backup {name}"));
     }
     if !backups.has_schedule {
         return Fact::unknown(reasons::NO_SCHEDULE, "there is no MetaStoreBackupSchedule");
@@ -626,19 +547,11 @@ fn certificates_ready(context: &Context<'_>) -> Fact {
         return Fact::new(false, reason, message.clone());
     }
     if !certificates.is_ready {
-        return Fact::new(
-            false,
-            reasons::ISSUING,
-            "the certificates have not been issued yet",
-        );
+        return Fact::new(false, reasons::ISSUING, "the certificates have not been issued yet");
     }
     match certificates.next_expiry {
         Some(end) if end.duration_since(context.now).as_hours() < EXPIRY_WARNING_HOURS => {
-            Fact::new(
-                false,
-                reasons::RENEWAL_FAILED,
-                format!("a certificate expires at {end}"),
-            )
+            Fact::new(false, reasons::RENEWAL_FAILED, format!("a certificate expires at {end}"))
         }
         Some(end) => Fact::as_expected(format!("the first certificate expires at {end}")),
         None => Fact::as_expected("the certificates are valid"),
@@ -649,17 +562,9 @@ fn paused(context: &Context<'_>) -> Fact {
     if context.spec.paused {
         Fact::new(true, reasons::SPEC, "spec.paused is set")
     } else if context.seen.is_paused_by_annotation {
-        Fact::new(
-            true,
-            reasons::ANNOTATION,
-            "an annotation pauses the cluster",
-        )
+        Fact::new(true, reasons::ANNOTATION, "an annotation pauses the cluster")
     } else {
-        Fact::new(
-            false,
-            reasons::AS_EXPECTED,
-            "the operator manages the cluster",
-        )
+        Fact::new(false, reasons::AS_EXPECTED, "the operator manages the cluster")
     }
 }
 

@@ -119,11 +119,7 @@ pub(crate) struct Why {
 
 impl Why {
     fn new(text: impl Into<String>) -> Self {
-        Self {
-            text: text.into(),
-            operation: None,
-            degraded: None,
-        }
+        Self { text: text.into(), operation: None, degraded: None }
     }
 }
 
@@ -135,22 +131,12 @@ impl Step {
 
     /// Waits for something that is under way.
     pub(crate) fn hold(what: Part, why: impl Into<String>) -> Self {
-        Self::Hold {
-            what,
-            why: Why::new(why),
-            interval: BUSY_INTERVAL,
-            is_refused: false,
-        }
+        Self::Hold { what, why: Why::new(why), interval: BUSY_INTERVAL, is_refused: false }
     }
 
     /// Waits for a person or the clock.
     pub(crate) fn rest(what: Part, why: impl Into<String>) -> Self {
-        Self::Hold {
-            what,
-            why: Why::new(why),
-            interval: IDLE_INTERVAL,
-            is_refused: false,
-        }
+        Self::Hold { what, why: Why::new(why), interval: IDLE_INTERVAL, is_refused: false }
     }
 
     /// Part of an operation on one member.
@@ -190,10 +176,9 @@ impl Step {
                 what: match action {
                     Action::GrowClaim { .. } => Part::Volumes,
                     // The operator looks after the members until a restore can begin.
-                    Action::Task {
-                        step: TaskStep::TryRestore | TaskStep::BackUpFirst,
-                        ..
-                    } => Part::Nothing,
+                    Action::Task { step: TaskStep::TryRestore | TaskStep::BackUpFirst, .. } => {
+                        Part::Nothing
+                    }
                     _ => part,
                 },
                 why,
@@ -205,13 +190,7 @@ impl Step {
     }
 
     pub(crate) fn is_refused(&self) -> bool {
-        matches!(
-            self,
-            Self::Hold {
-                is_refused: true,
-                ..
-            }
-        )
+        matches!(self, Self::Hold { is_refused: true, .. })
     }
 
     fn why_mut(&mut self) -> &mut Why {

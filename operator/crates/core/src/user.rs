@@ -103,11 +103,7 @@ pub fn user_changes(
     if seen.permissions.is_none() {
         changes.push(UserChange::AddRole);
     }
-    change_permissions(
-        permissions,
-        seen.permissions.as_deref().unwrap_or_default(),
-        &mut changes,
-    );
+    change_permissions(permissions, seen.permissions.as_deref().unwrap_or_default(), &mut changes);
     match &seen.roles {
         None => changes.push(UserChange::AddUser),
         Some(_) if !has_password => changes.push(UserChange::SetPassword),
@@ -148,8 +144,6 @@ fn change_permissions(
         changes.push(UserChange::Grant((*range).clone(), *access));
     }
     let surplus = found.iter().map(|(range, _)| range);
-    let surplus: BTreeSet<_> = surplus
-        .filter(|range| !ranges.contains_key(range))
-        .collect();
+    let surplus: BTreeSet<_> = surplus.filter(|range| !ranges.contains_key(range)).collect();
     changes.extend(surplus.into_iter().cloned().map(UserChange::Revoke));
 }

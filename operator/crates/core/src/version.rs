@@ -24,11 +24,8 @@ impl Version {
     pub fn parse(text: &str) -> Option<Self> {
         let core = text.trim_start_matches('v').split(['-', '+']).next()?;
         let mut numbers = core.split('.').map(|part| part.parse::<u64>().ok());
-        let version = Self {
-            major: numbers.next()??,
-            minor: numbers.next()??,
-            patch: numbers.next()??,
-        };
+        let version =
+            Self { major: numbers.next()??, minor: numbers.next()??, patch: numbers.next()?? };
         numbers.next().is_none().then_some(version)
     }
 }
@@ -52,11 +49,7 @@ mod tests {
     #[test]
     fn only_the_next_minor_version_is_reachable() {
         let reach = |from: &str, to: &str, down| {
-            version_is_reachable(
-                Version::parse(from).unwrap(),
-                Version::parse(to).unwrap(),
-                down,
-            )
+            version_is_reachable(Version::parse(from).unwrap(), Version::parse(to).unwrap(), down)
         };
         assert!(reach("1.4.2", "1.4.3", false));
         assert!(reach("1.4.2", "v1.5.0", false));

@@ -125,10 +125,7 @@ fn each_backup_ends_and_leaves() {
             now: now(),
         };
         let is_over = |world: &World| {
-            matches!(
-                world.seen.status.phase,
-                JobPhase::Succeeded | JobPhase::Failed
-            )
+            matches!(world.seen.status.phase, JobPhase::Succeeded | JobPhase::Failed)
         };
         for _ in 0..STEPS_MAX {
             world.step(&mut random);
@@ -176,29 +173,19 @@ fn a_backup_says_what_its_job_waits_for() {
     next(JobState::Missing);
     let why = "CreateContainerConfigError: secret \"bucket\" not found";
     let (phase, reason, message) = next(JobState::Waiting(why.into()));
-    assert_eq!(
-        (phase, reason.as_str(), message.as_str()),
-        (JobPhase::Running, "JobWaits", why)
-    );
+    assert_eq!((phase, reason.as_str(), message.as_str()), (JobPhase::Running, "JobWaits", why));
     let (_, reason, _) = next(JobState::Running);
     assert_eq!(reason, "Unknown", "it waits no more");
     next(JobState::Waiting(why.into()));
     let (phase, _, message) = next(JobState::Failed("it took too long".into()));
     assert_eq!(phase, JobPhase::Failed);
-    assert!(
-        message.contains("too long") && message.contains(why),
-        "{message}"
-    );
+    assert!(message.contains("too long") && message.contains(why), "{message}");
 }
 
 /// Path of the artifact that is made for a new object.
 fn new_artifact(spec: &BackupSpec, seen: &BackupObservation) -> String {
     match decide_backup(spec, seen, now()).action {
-        BackupAction::Start {
-            purpose: JobPurpose::Backup,
-            artifact,
-            ..
-        } => artifact,
+        BackupAction::Start { purpose: JobPurpose::Backup, artifact, .. } => artifact,
         other => panic!("{other:?}"),
     }
 }
@@ -220,10 +207,7 @@ fn the_name_of_an_artifact_says_how_it_is_read() {
 /// The object is deleted and applied again. The stored backup of the first one may be the only good one.
 #[test]
 fn a_backup_of_the_same_name_does_not_overwrite_the_stored_one() {
-    let again = BackupObservation {
-        uid: "4567cdef-0000-4000-8000-000000000000".into(),
-        ..seen()
-    };
+    let again = BackupObservation { uid: "4567cdef-0000-4000-8000-000000000000".into(), ..seen() };
     let artifacts = [seen(), again].map(|seen| new_artifact(&spec(), &seen));
     assert_ne!(artifacts[0], artifacts[1]);
 }
@@ -300,18 +284,14 @@ fn a_wish_waits_for_the_backup_that_runs_and_is_granted_once() {
     // A status that is another one at each look would wake the operator without end.
     seen.status = waits.status;
     let later = now() + SignedDuration::from_secs(5);
-    assert_eq!(
-        decide_schedule(&schedule(), &seen, later).status,
-        seen.status
-    );
+    assert_eq!(decide_schedule(&schedule(), &seen, later).status, seen.status);
 
     seen.backups[0].phase = JobPhase::Succeeded;
     let granted = decide_schedule(&schedule(), &seen, later);
     let (name, wish) = granted.new_backup.unwrap();
     assert_eq!(wish.as_deref(), Some("please"));
     // It was made, and the status was not written.
-    seen.backups
-        .push(scheduled(&name, JobPhase::Pending, Some("please")));
+    seen.backups.push(scheduled(&name, JobPhase::Pending, Some("please")));
     let again = decide_schedule(&schedule(), &seen, later);
     assert_eq!(again.new_backup, None);
     assert_eq!(again.status.last_run_now.as_deref(), Some("please"));
@@ -319,10 +299,7 @@ fn a_wish_waits_for_the_backup_that_runs_and_is_granted_once() {
 
 #[test]
 fn backups_go_on_after_a_clock_was_ahead() {
-    let mut seen = ScheduleObservation {
-        name: "nightly".into(),
-        ..ScheduleObservation::default()
-    };
+    let mut seen = ScheduleObservation { name: "nightly".into(), ..ScheduleObservation::default() };
     let ahead: Timestamp = "2027-06-01T03:00:00Z".parse().unwrap();
     seen.status.last_schedule_time = Some(Time(ahead));
     let mut at = |time: &str| {

@@ -31,10 +31,7 @@ fn earlier(seconds: u64) -> Timestamp {
 
 /// A healthy cluster of members m1, m2, …, whose leader is m1.
 fn healthy(replicas: u64) -> (ClusterSpec, Observation) {
-    let spec = ClusterSpec {
-        replicas: i32::try_from(replicas).unwrap(),
-        ..ClusterSpec::default()
-    };
+    let spec = ClusterSpec { replicas: i32::try_from(replicas).unwrap(), ..ClusterSpec::default() };
     let members = (1..=replicas).map(member).collect();
     let list = (1..=replicas).map(listed).collect();
     let seen = Observation {
@@ -111,20 +108,13 @@ fn was_for(seen: &mut Observation, name: &str, state: MemberState, seconds: u64)
     seen.previous.members.push(MemberStatus {
         name: name.into(),
         state,
-        since: Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(
-            earlier(seconds),
-        )),
+        since: Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(earlier(seconds))),
         ..MemberStatus::default()
     });
 }
 
 fn state_of(decision: &Decision, kind: &str) -> (String, String) {
-    let condition = decision
-        .status
-        .conditions
-        .iter()
-        .find(|c| c.type_ == kind)
-        .unwrap();
+    let condition = decision.status.conditions.iter().find(|c| c.type_ == kind).unwrap();
     (condition.status.clone(), condition.reason.clone())
 }
 
@@ -141,22 +131,15 @@ fn a_healthy_cluster_is_left_alone_and_says_so() {
     assert_eq!(decision.status.ready, "3/3");
     assert_eq!(decision.status.leader.as_deref(), Some("m1"));
     assert_eq!(decision.status.cluster_id.as_deref(), Some("7"));
-    for kind in [
-        "Accepted",
-        "Available",
-        "AllMembersReady",
-        "AllMembersUpdated",
-        "ClusterIDConsistent",
-    ] {
+    for kind in
+        ["Accepted", "Available", "AllMembersReady", "AllMembersUpdated", "ClusterIDConsistent"]
+    {
         assert_eq!(state_of(&decision, kind).0, "True", "{kind}");
     }
     for kind in ["Progressing", "Degraded", "Paused"] {
         assert_eq!(state_of(&decision, kind).0, "False", "{kind}");
     }
-    assert_eq!(
-        decision.status.conditions.len(),
-        conditions::CLUSTER_CONDITIONS.len()
-    );
+    assert_eq!(decision.status.conditions.len(), conditions::CLUSTER_CONDITIONS.len());
 }
 
 #[test]
@@ -178,10 +161,7 @@ fn a_deleted_cluster_keeps_its_data_unless_the_policy_says_otherwise() {
     assert_eq!(decide(&spec, &seen, now()).action, Action::DeleteData);
     seen.is_deleting = false;
     spec.deletion.policy = RetainPolicy::Retain;
-    assert_eq!(
-        decide(&spec, &seen, now()).action,
-        Action::SetFinalizer { present: false }
-    );
+    assert_eq!(decide(&spec, &seen, now()).action, Action::SetFinalizer { present: false });
 }
 
 #[test]
@@ -191,23 +171,13 @@ fn paused_and_rejected_clusters_are_only_watched() {
     spec.paused = true;
     let decision = decide(&spec, &seen, now());
     assert!(is_wait(&decision));
-    assert_eq!(
-        state_of(&decision, "Paused"),
-        ("True".into(), "Spec".into())
-    );
+    assert_eq!(state_of(&decision, "Paused"), ("True".into(), "Spec".into()));
     spec.paused = false;
     seen.template_error = Some("no".into());
     let decision = decide(&spec, &seen, now());
     assert!(is_wait(&decision));
-    assert_eq!(
-        state_of(&decision, "Accepted"),
-        ("False".into(), "InvalidOverlay".into())
-    );
-    assert_eq!(
-        state_of(&decision, "Available").0,
-        "True",
-        "what runs is looked at"
-    );
+    assert_eq!(state_of(&decision, "Accepted"), ("False".into(), "InvalidOverlay".into()));
+    assert_eq!(state_of(&decision, "Available").0, "True", "what runs is looked at");
 }
 
 /// Members whose certificates end lose each other.
@@ -223,10 +193,7 @@ fn certificates_are_renewed_while_a_cluster_is_paused_or_rejected() {
         assert_eq!(action, Action::SignCertificates);
     }
     seen.members.clear();
-    assert!(
-        is_wait(&decide(&spec, &seen, now())),
-        "no member has one yet"
-    );
+    assert!(is_wait(&decide(&spec, &seen, now())), "no member has one yet");
 }
 
 /// The rules of the definition cannot refuse these specs.
@@ -234,11 +201,7 @@ fn certificates_are_renewed_while_a_cluster_is_paused_or_rejected() {
 fn a_spec_that_cannot_be_followed_is_rejected_with_its_reason() {
     type Change = fn(&mut ClusterSpec, &mut Observation);
     let cases: &[(Change, &str, &str)] = &[
-        (
-            |_, seen| seen.template_error = Some("no Pod".into()),
-            "InvalidOverlay",
-            "no Pod",
-        ),
+        (|_, seen| seen.template_error = Some("no Pod".into()), "InvalidOverlay", "no Pod"),
         (
             |_, seen| {
                 seen.bootstrap_artifact = Some(Err("there is no MetaStoreBackup b".into()));
@@ -290,11 +253,7 @@ fn a_spec_that_cannot_be_followed_is_rejected_with_its_reason() {
             "VersionJumpRefused",
             "members run 0.2.0, and 0.4.0",
         ),
-        (
-            |_, seen| seen.foreign_objects = vec!["Service/c".into()],
-            "NameTaken",
-            "Service/c",
-        ),
+        (|_, seen| seen.foreign_objects = vec!["Service/c".into()], "NameTaken", "Service/c"),
     ];
     for (change, reason, words) in cases {
         let (mut spec, mut seen) = healthy(3);
@@ -339,17 +298,11 @@ fn a_newer_operator_restarts_the_members_of_one_cluster_after_the_other() {
         member.template_hash = "new".into();
     }
     assert!(have_room(&mut rollouts, &a, &updated, later));
-    assert!(
-        have_room(&mut rollouts, &b, &seen, later),
-        "all members of a serve"
-    );
+    assert!(have_room(&mut rollouts, &b, &seen, later), "all members of a serve");
     // The new templates are bad: b must not get them.
     updated.setback = Some(("OperatorRolledBack".into(), String::new()));
-    updated.identity.as_mut().unwrap().bad_template = Some(BadTemplate {
-        first_failure: later,
-        last_failure: later,
-        ..BadTemplate::default()
-    });
+    updated.identity.as_mut().unwrap().bad_template =
+        Some(BadTemplate { first_failure: later, last_failure: later, ..BadTemplate::default() });
     assert!(have_room(&mut rollouts, &a, &updated, later));
     assert!(!have_room(&mut rollouts, &b, &seen, later));
     // It may be the fault of that cluster, such as its `podOverlay`.
@@ -366,18 +319,14 @@ fn a_late_step_of_a_restore_changes_nothing() {
         task: "back".into(),
         cluster_id: 8,
         storage_bytes: 1 << 30,
-        source: RestoreSource {
-            store: BackupStore::default(),
-            artifact: "n/c/8/a.db".into(),
-        },
+        source: RestoreSource { store: BackupStore::default(), artifact: "n/c/8/a.db".into() },
         min_revision: 5,
         is_clearing: true,
     };
     let restored = seen.identity.clone().unwrap();
-    for late in [
-        IdentityChange::BeginAnew("m9".into()),
-        IdentityChange::RestoreBegins(Box::new(record)),
-    ] {
+    for late in
+        [IdentityChange::BeginAnew("m9".into()), IdentityChange::RestoreBegins(Box::new(record))]
+    {
         let changed = change_identity(restored.clone(), &late, &seen, now());
         assert_eq!(changed, restored);
     }
@@ -402,10 +351,7 @@ fn what_kubernetes_refuses_holds_up_nothing_else() {
         wanted,
         [
             Action::ApplyStaticObjects,
-            Action::GrowClaim {
-                name: "m1".into(),
-                bytes: 20 << 30
-            },
+            Action::GrowClaim { name: "m1".into(), bytes: 20 << 30 },
             Action::UpdateIdentity(IdentityChange::ReplacementBegins("m3".into())),
         ]
     );
@@ -419,10 +365,7 @@ fn full_volumes_grow_without_a_majority() {
     }
     seen.list = None;
     seen.wanted_storage_bytes = 20 << 30;
-    assert!(matches!(
-        decide(&spec, &seen, now()).action,
-        Action::GrowClaim { .. }
-    ));
+    assert!(matches!(decide(&spec, &seen, now()).action, Action::GrowClaim { .. }));
 }
 
 #[test]
@@ -444,10 +387,7 @@ fn the_password_of_root_is_that_of_its_secret() {
     seen.members[1].template_hash = "password-5".into();
     let decision = decide(&spec, &seen, now());
     assert!(is_wait(&decision));
-    assert_eq!(
-        state_of(&decision, "Degraded"),
-        ("True".into(), "PasswordRefused".into())
-    );
+    assert_eq!(state_of(&decision, "Degraded"), ("True".into(), "PasswordRefused".into()));
     // It has another password by now.
     seen.root_secret_version = "6".into();
     assert_eq!(decide(&spec, &seen, now()).action, reset);
@@ -516,10 +456,7 @@ fn members_that_only_the_operator_does_not_reach_are_left_alone() {
     seen.list = None;
     let decision = decide(&spec, &seen, now());
     assert!(is_wait(&decision));
-    assert_eq!(
-        state_of(&decision, "Available"),
-        ("Unknown".into(), "Unreachable".into())
-    );
+    assert_eq!(state_of(&decision, "Available"), ("Unknown".into(), "Unreachable".into()));
     // Nor is a member that has another template, and seems to be down.
     fail(&mut seen, 3);
     let member = &mut seen.members[2];
@@ -543,9 +480,7 @@ fn a_cluster_is_not_formed_over_the_volume_of_an_earlier_one() {
     };
     assert_eq!(
         decide(&spec, &seen, now()).action,
-        Action::CreateIdentity {
-            seed: "c-fresh".into()
-        }
+        Action::CreateIdentity { seed: "c-fresh".into() }
     );
     seen.unlabelled_members = vec!["c-x7k2m".into(), "c-z4d9w".into()];
     let assert_advice = |seen: &Observation| {
@@ -577,10 +512,7 @@ fn members_without_an_identity_are_started_until_they_say_who_they_are() {
     for name in ["m1", "m2"] {
         let start = Start::Run;
         let name = name.to_owned();
-        assert_eq!(
-            decide(&spec, &seen, now()).action,
-            Action::CreateMember { name, start }
-        );
+        assert_eq!(decide(&spec, &seen, now()).action, Action::CreateMember { name, start });
         // Without a quorum it does not answer.
         seen.orphan_claims.remove(0);
         seen.members.push(members.remove(0));
@@ -588,20 +520,14 @@ fn members_without_an_identity_are_started_until_they_say_who_they_are() {
         fail(&mut seen, id);
     }
     seen.members[1] = member(2);
-    assert_eq!(
-        decide(&spec, &seen, now()).action,
-        Action::AdoptIdentity { cluster_id: 7 }
-    );
+    assert_eq!(decide(&spec, &seen, now()).action, Action::AdoptIdentity { cluster_id: 7 });
 }
 
 #[test]
 fn an_identity_that_was_deleted_is_written_anew_from_what_members_answer() {
     let (spec, mut seen) = healthy(3);
     seen.identity = None;
-    assert_eq!(
-        decide(&spec, &seen, now()).action,
-        Action::AdoptIdentity { cluster_id: 7 }
-    );
+    assert_eq!(decide(&spec, &seen, now()).action, Action::AdoptIdentity { cluster_id: 7 });
     if let Probe::Answered(answer) = &mut seen.members[2].probe {
         answer.cluster_id = 8;
     }
@@ -615,21 +541,12 @@ fn a_latched_cluster_is_never_formed_again() {
     seen.list = None;
     for _ in 0..2 {
         let decision = decide(&spec, &seen, now());
-        assert!(!matches!(
-            decision.action,
-            Action::CreateMember {
-                start: Start::Form,
-                ..
-            }
-        ));
+        assert!(!matches!(decision.action, Action::CreateMember { start: Start::Form, .. }));
         seen.orphan_claims = vec!["m1".into()];
     }
     assert_eq!(
         decide(&spec, &seen, now()).action,
-        Action::CreateMember {
-            name: "m1".into(),
-            start: Start::Run
-        }
+        Action::CreateMember { name: "m1".into(), start: Start::Run }
     );
 }
 
@@ -642,24 +559,14 @@ fn a_sleeping_cluster_stops_its_leader_last() {
         let Action::Scale { name, replicas: 0 } = decide(&spec, &seen, now()).action else {
             panic!("it should stop a member");
         };
-        seen.members
-            .iter_mut()
-            .find(|m| m.name == name)
-            .unwrap()
-            .wanted_replicas = 0;
+        seen.members.iter_mut().find(|m| m.name == name).unwrap().wanted_replicas = 0;
         stopped.push(name);
     }
     assert_eq!(stopped.last().map(String::as_str), Some("m1"));
     let decision = decide(&spec, &seen, now());
     assert!(is_wait(&decision));
-    assert_eq!(
-        state_of(&decision, "Available"),
-        ("False".into(), "Hibernated".into())
-    );
-    assert_eq!(
-        state_of(&decision, "Degraded"),
-        ("False".into(), "Hibernated".into())
-    );
+    assert_eq!(state_of(&decision, "Available"), ("False".into(), "Hibernated".into()));
+    assert_eq!(state_of(&decision, "Degraded"), ("False".into(), "Hibernated".into()));
 }
 
 #[test]
@@ -672,20 +579,14 @@ fn a_lost_majority_is_waited_for() {
     seen.list = None;
     let decision = decide(&spec, &seen, now());
     assert!(is_wait(&decision), "{:?}", decision.action);
-    assert_eq!(
-        state_of(&decision, "Available"),
-        ("False".into(), "QuorumLost".into())
-    );
+    assert_eq!(state_of(&decision, "Available"), ("False".into(), "QuorumLost".into()));
 }
 
 fn task(spec: TaskSpec) -> TaskObservation {
     TaskObservation {
         uid: String::new(),
         name: "t".into(),
-        spec: TaskSpec {
-            cluster_ref: LocalReference { name: "c".into() },
-            ..spec
-        },
+        spec: TaskSpec { cluster_ref: LocalReference { name: "c".into() }, ..spec },
         status: TaskStatus::default(),
     }
 }
@@ -706,11 +607,7 @@ fn a_lost_majority_is_given_up_only_with_consent_that_names_the_cluster() {
         })
     };
     // m4 has no volume any more, and m5 has received less than the others.
-    seen.members.push(MemberObservation {
-        claim: None,
-        probe: Probe::NotAsked,
-        ..member(4)
-    });
+    seen.members.push(MemberObservation { claim: None, probe: Probe::NotAsked, ..member(4) });
     seen.members.push(member(5));
     for member in &mut seen.members {
         if let Probe::Answered(answer) = &mut member.probe {
@@ -723,13 +620,7 @@ fn a_lost_majority_is_given_up_only_with_consent_that_names_the_cluster() {
         assert!(
             matches!(
                 &decision.action,
-                Action::Task {
-                    step: TaskStep::Finish {
-                        phase: JobPhase::Rejected,
-                        ..
-                    },
-                    ..
-                }
+                Action::Task { step: TaskStep::Finish { phase: JobPhase::Rejected, .. }, .. }
             ),
             "{:?}",
             decision.action
@@ -739,10 +630,7 @@ fn a_lost_majority_is_given_up_only_with_consent_that_names_the_cluster() {
     seen.tasks = vec![task.clone()];
     assert!(matches!(
         decide(&spec, &seen, now()).action,
-        Action::Task {
-            step: TaskStep::Begin,
-            ..
-        }
+        Action::Task { step: TaskStep::Begin, .. }
     ));
     task.status.phase = JobPhase::Running;
     seen.tasks = vec![task];
@@ -754,10 +642,7 @@ fn a_lost_majority_is_given_up_only_with_consent_that_names_the_cluster() {
     seen.identity.as_mut().unwrap().recovering = Some("m1".into());
     assert_eq!(
         decide(&spec, &seen, now()).action,
-        Action::Scale {
-            name: "m2".into(),
-            replicas: 0
-        }
+        Action::Scale { name: "m2".into(), replicas: 0 }
     );
     for id in 2..=seen.members.len() {
         seen.members[id - 1].wanted_replicas = 0;
@@ -766,27 +651,15 @@ fn a_lost_majority_is_given_up_only_with_consent_that_names_the_cluster() {
     }
     // Without a quorum its pod is not ready either.
     fail(&mut seen, 1);
-    assert_eq!(
-        decide(&spec, &seen, now()).action,
-        Action::ForceNewCluster { name: "m1".into() }
-    );
+    assert_eq!(decide(&spec, &seen, now()).action, Action::ForceNewCluster { name: "m1".into() });
     // Its disk is lost, too. The volumes of the others are still theirs, so a person can name another one.
     let other = recover("7", "m2");
-    seen.tasks.push(TaskObservation {
-        name: "other".into(),
-        ..other
-    });
+    seen.tasks.push(TaskObservation { name: "other".into(), ..other });
     let decision = decide(&spec, &seen, now());
     let Action::Task { name, step } = &decision.action else {
         panic!("{:?}", decision.action);
     };
-    let is_failed = matches!(
-        step,
-        TaskStep::Finish {
-            phase: JobPhase::Failed,
-            ..
-        }
-    );
+    let is_failed = matches!(step, TaskStep::Finish { phase: JobPhase::Failed, .. });
     assert!(is_failed && name != "other", "{:?}", decision.action);
     seen.tasks.remove(0);
     seen.tasks[0].status.phase = JobPhase::Running;
@@ -799,15 +672,9 @@ fn a_lost_majority_is_given_up_only_with_consent_that_names_the_cluster() {
 #[test]
 fn a_full_store_is_compacted_then_reclaimed_then_freed() {
     let (mut spec, mut seen) = healthy(3);
-    let alarm = Alarm {
-        member_id: 2,
-        kind: AlarmKind::Nospace,
-    };
+    let alarm = Alarm { member_id: 2, kind: AlarmKind::Nospace };
     seen.alarms = vec![alarm];
-    assert_eq!(
-        decide(&spec, &seen, now()).action,
-        Action::CompactForSpace { revision: 100 }
-    );
+    assert_eq!(decide(&spec, &seen, now()).action, Action::CompactForSpace { revision: 100 });
     seen.identity.as_mut().unwrap().reclaim_started = Some(earlier(60));
     assert_eq!(
         decide(&spec, &seen, now()).action,
@@ -831,11 +698,7 @@ fn a_full_store_is_compacted_then_reclaimed_then_freed() {
         member.defragmented_at = Some(now());
         order.push(name);
     }
-    assert_eq!(
-        order.last().map(String::as_str),
-        Some("m1"),
-        "the leader is last"
-    );
+    assert_eq!(order.last().map(String::as_str), Some("m1"), "the leader is last");
     // It did not help: nothing is cleared.
     assert!(is_wait(&decide(&spec, &seen, now())));
     // A larger quota helps when the members have it, and not before.
@@ -855,20 +718,14 @@ fn a_full_store_is_compacted_then_reclaimed_then_freed() {
     spec.recovery.alarms.nospace = NospacePolicy::Manual;
     let decision = decide(&spec, &seen, now());
     assert!(is_wait(&decision));
-    assert_eq!(
-        state_of(&decision, "StorageHealthy"),
-        ("False".into(), "Nospace".into())
-    );
+    assert_eq!(state_of(&decision, "StorageHealthy"), ("False".into(), "Nospace".into()));
 }
 
 /// Clients cannot write until the alarm is cleared, and the member may be down for hours.
 #[test]
 fn a_full_store_is_compacted_and_freed_while_a_member_is_down() {
     let (spec, mut seen) = healthy(3);
-    let alarm = Alarm {
-        member_id: 2,
-        kind: AlarmKind::Nospace,
-    };
+    let alarm = Alarm { member_id: 2, kind: AlarmKind::Nospace };
     seen.alarms = vec![alarm];
     fail(&mut seen, 3);
     let compacts = Action::CompactForSpace { revision: 100 };
@@ -886,14 +743,8 @@ fn a_full_store_is_compacted_and_freed_while_a_member_is_down() {
 #[test]
 fn volumes_of_a_full_store_grow_step_by_step_up_to_their_limit() {
     let (mut spec, mut seen) = healthy(3);
-    spec.storage.auto_grow = Some(AutoGrow {
-        max_size: "12Gi".into(),
-        step_percent: 15,
-    });
-    seen.alarms = vec![Alarm {
-        member_id: 2,
-        kind: AlarmKind::Nospace,
-    }];
+    spec.storage.auto_grow = Some(AutoGrow { max_size: "12Gi".into(), step_percent: 15 });
+    seen.alarms = vec![Alarm { member_id: 2, kind: AlarmKind::Nospace }];
     seen.identity.as_mut().unwrap().reclaim_started = Some(earlier(60));
     for member in &mut seen.members {
         member.defragmented_at = Some(now());
@@ -902,10 +753,7 @@ fn volumes_of_a_full_store_grow_step_by_step_up_to_their_limit() {
             answer.db_quota_bytes = 9 << 30;
         }
     }
-    let grown = |bytes: u64| Action::GrowClaim {
-        name: "m1".into(),
-        bytes,
-    };
+    let grown = |bytes: u64| Action::GrowClaim { name: "m1".into(), bytes };
     // 15 % of 10 Gi, in whole mebibytes.
     assert_eq!(decide(&spec, &seen, now()).action, grown(11776 << 20));
     // A quota of one's own does not grow, so larger volumes would not help.
@@ -923,10 +771,7 @@ fn volumes_of_a_full_store_grow_step_by_step_up_to_their_limit() {
         claim.capacity_bytes = capacity << 20;
     };
     claim_of(&mut seen, 0, 11776, 11776);
-    let follows = |name: &str| Action::GrowClaim {
-        name: name.into(),
-        bytes: 11776 << 20,
-    };
+    let follows = |name: &str| Action::GrowClaim { name: name.into(), bytes: 11776 << 20 };
     assert_eq!(decide(&spec, &seen, now()).action, follows("m2"));
     claim_of(&mut seen, 1, 11776, 11776);
     assert_eq!(decide(&spec, &seen, now()).action, follows("m3"));
@@ -948,11 +793,7 @@ fn volumes_of_a_full_store_grow_step_by_step_up_to_their_limit() {
         }
     }
     let waits = decide(&spec, &seen, now());
-    assert!(
-        is_wait(&waits),
-        "the volume of m3 has not grown yet: {:?}",
-        waits.action
-    );
+    assert!(is_wait(&waits), "the volume of m3 has not grown yet: {:?}", waits.action);
     claim_of(&mut seen, 2, 11776, 11776);
     assert_eq!(decide(&spec, &seen, now()).action, grown(12 << 30));
 
@@ -963,33 +804,21 @@ fn volumes_of_a_full_store_grow_step_by_step_up_to_their_limit() {
     }
     let decision = decide(&spec, &seen, now());
     assert!(is_wait(&decision), "{:?}", decision.action);
-    assert_eq!(
-        state_of(&decision, "Degraded"),
-        ("True".into(), "Nospace".into())
-    );
+    assert_eq!(state_of(&decision, "Degraded"), ("True".into(), "Nospace".into()));
     for member in &mut seen.members {
         if let Probe::Answered(answer) = &mut member.probe {
             answer.db_size_bytes = 9 << 30;
         }
     }
-    assert!(matches!(
-        decide(&spec, &seen, now()).action,
-        Action::Disarm(_)
-    ));
+    assert!(matches!(decide(&spec, &seen, now()).action, Action::Disarm(_)));
 }
 
 /// The storage class refuses. Another class, fewer keys or a task may be the cure.
 #[test]
 fn a_full_store_whose_volumes_may_not_grow_still_takes_changes() {
     let (mut spec, mut seen) = healthy(3);
-    spec.storage.auto_grow = Some(AutoGrow {
-        max_size: "20Gi".into(),
-        step_percent: 25,
-    });
-    seen.alarms = vec![Alarm {
-        member_id: 2,
-        kind: AlarmKind::Nospace,
-    }];
+    spec.storage.auto_grow = Some(AutoGrow { max_size: "20Gi".into(), step_percent: 25 });
+    seen.alarms = vec![Alarm { member_id: 2, kind: AlarmKind::Nospace }];
     seen.identity.as_mut().unwrap().reclaim_started = Some(earlier(60));
     for member in &mut seen.members {
         member.defragmented_at = Some(now());
@@ -1002,15 +831,8 @@ fn a_full_store_whose_volumes_may_not_grow_still_takes_changes() {
     assert!(matches!(grows, Action::GrowClaim { .. }), "{grows:?}");
     seen.refused = vec![format!("{grows:?}")];
     let decision = decide(&spec, &seen, now());
-    assert!(
-        is_wait(&decision) && decision.is_refused,
-        "{:?}",
-        decision.action
-    );
-    seen.tasks = vec![task(TaskSpec {
-        defrag: Some(DefragTask {}),
-        ..TaskSpec::default()
-    })];
+    assert!(is_wait(&decision) && decision.is_refused, "{:?}", decision.action);
+    seen.tasks = vec![task(TaskSpec { defrag: Some(DefragTask {}), ..TaskSpec::default() })];
     let action = decide(&spec, &seen, now()).action;
     assert!(matches!(action, Action::Task { .. }), "{action:?}");
     // Clients may have deleted keys since.
@@ -1022,26 +844,17 @@ fn a_full_store_whose_volumes_may_not_grow_still_takes_changes() {
 #[test]
 fn a_member_with_other_data_is_fenced_and_replaced() {
     let (spec, mut seen) = healthy(3);
-    seen.alarms = vec![Alarm {
-        member_id: 3,
-        kind: AlarmKind::Corrupt,
-    }];
+    seen.alarms = vec![Alarm { member_id: 3, kind: AlarmKind::Corrupt }];
     // Every member says that it is not ready while the alarm is raised.
     for member in &mut seen.members {
         member.pod.as_mut().unwrap().is_ready = false;
     }
-    assert_eq!(
-        decide(&spec, &seen, now()).action,
-        Action::Fence { name: "m3".into() }
-    );
+    assert_eq!(decide(&spec, &seen, now()).action, Action::Fence { name: "m3".into() });
     seen.members[2].is_fenced = true;
     seen.members[2].wanted_replicas = 0;
     seen.members[2].pod = None;
     seen.members[2].probe = Probe::NotAsked;
-    assert_eq!(
-        decide(&spec, &seen, now()).action,
-        Action::Disarm(seen.alarms[0])
-    );
+    assert_eq!(decide(&spec, &seen, now()).action, Action::Disarm(seen.alarms[0]));
     seen.alarms.clear();
     for member in &mut seen.members[..2] {
         member.pod.as_mut().unwrap().is_ready = true;
@@ -1053,10 +866,7 @@ fn a_member_with_other_data_is_fenced_and_replaced() {
     seen.identity.as_mut().unwrap().replacements = vec![("m3".into(), now())];
     assert_eq!(
         decide(&spec, &seen, now()).action,
-        Action::RemoveMember {
-            id: 3,
-            name: "m3".into()
-        }
+        Action::RemoveMember { id: 3, name: "m3".into() }
     );
 }
 
@@ -1064,10 +874,7 @@ fn a_member_with_other_data_is_fenced_and_replaced() {
 #[test]
 fn an_alarm_that_names_no_member_stays() {
     let (spec, mut seen) = healthy(3);
-    seen.alarms = vec![Alarm {
-        member_id: 77,
-        kind: AlarmKind::Corrupt,
-    }];
+    seen.alarms = vec![Alarm { member_id: 77, kind: AlarmKind::Corrupt }];
     let decision = decide(&spec, &seen, now());
     assert!(is_wait(&decision), "{:?}", decision.action);
 }
@@ -1080,10 +887,7 @@ fn replacements_are_limited_by_the_hour() {
     seen.identity.as_mut().unwrap().replacements = vec![("m0".into(), earlier(600))];
     let decision = decide(&spec, &seen, now());
     assert!(is_wait(&decision), "{:?}", decision.action);
-    assert_eq!(
-        state_of(&decision, "Degraded"),
-        ("True".into(), "ReplacementRateLimited".into())
-    );
+    assert_eq!(state_of(&decision, "Degraded"), ("True".into(), "ReplacementRateLimited".into()));
     seen.identity.as_mut().unwrap().replacements = vec![("m0".into(), earlier(4000))];
     assert!(!is_wait(&decide(&spec, &seen, now())));
 }
@@ -1183,9 +987,7 @@ fn no_volume_is_given_up_because_a_pod_cannot_start() {
     let decision = decide(&spec, &seen, now());
     assert!(is_wait(&decision), "{decision:?}");
     let mut conditions = decision.status.conditions.iter();
-    let degraded = conditions
-        .find(|c| c.type_ == conditions::DEGRADED)
-        .unwrap();
+    let degraded = conditions.find(|c| c.type_ == conditions::DEGRADED).unwrap();
     assert!(degraded.message.contains("exceeded quota"), "{degraded:?}");
     // It may be the new spec that asks for too much.
     seen.template_text = "new".into();
@@ -1205,10 +1007,7 @@ fn a_member_that_is_down_for_a_moment_is_not_replaced() {
     unhealthy_for(&mut seen, "m3", 60);
     let decision = decide(&spec, &seen, now());
     assert!(is_wait(&decision), "{:?}", decision.action);
-    assert_eq!(
-        state_of(&decision, "Degraded"),
-        ("True".into(), "MemberDown".into())
-    );
+    assert_eq!(state_of(&decision, "Degraded"), ("True".into(), "MemberDown".into()));
     assert_eq!(state_of(&decision, "Available").0, "True");
 }
 
@@ -1253,10 +1052,7 @@ fn a_member_that_has_been_slow_for_long_is_replaced_and_the_new_one_is_added_fir
     let begins = Action::UpdateIdentity(IdentityChange::ReplacementBegins("m3".into()));
     let decision = decide(&spec, &seen, now());
     assert_eq!(decision.action, begins);
-    assert_eq!(
-        state_of(&decision, "Degraded"),
-        ("True".into(), "MemberSlow".into())
-    );
+    assert_eq!(state_of(&decision, "Degraded"), ("True".into(), "MemberSlow".into()));
     assert_eq!(decision.status.ready, "3/3", "it serves");
     let identity = seen.identity.as_mut().unwrap();
     identity.replacements = vec![("m3".into(), now())];
@@ -1264,10 +1060,7 @@ fn a_member_that_has_been_slow_for_long_is_replaced_and_the_new_one_is_added_fir
     assert_eq!(decide(&spec, &seen, now()).action, replaces);
     seen.identity.as_mut().unwrap().replacing = Some("m3".into());
     let adds = IdentityChange::Pending(Some("c-fresh".into()));
-    assert_eq!(
-        decide(&spec, &seen, now()).action,
-        Action::UpdateIdentity(adds)
-    );
+    assert_eq!(decide(&spec, &seen, now()).action, Action::UpdateIdentity(adds));
 
     let (spec, mut seen) = healthy(3);
     was_for(&mut seen, "m2", MemberState::Slow, 1801);
@@ -1422,11 +1215,7 @@ fn what_others_did_to_a_member_is_undone() {
     // Its configuration is gone, also while there is no quorum.
     let (spec, mut seen) = healthy(3);
     seen.members[1].lacks_config = true;
-    let written = Action::SetStart {
-        name: "m2".into(),
-        start: Start::Run,
-        member_id: Some(2),
-    };
+    let written = Action::SetStart { name: "m2".into(), start: Start::Run, member_id: Some(2) };
     assert_eq!(decide(&spec, &seen, now()).action, written);
     fail(&mut seen, 2);
     fail(&mut seen, 3);
@@ -1437,10 +1226,7 @@ fn what_others_did_to_a_member_is_undone() {
         let (spec, mut seen) = healthy(3);
         seen.members[1].is_fenced = is_fenced;
         seen.members[1].wanted_replicas = found;
-        let scaled = Action::Scale {
-            name: "m2".into(),
-            replicas: wanted,
-        };
+        let scaled = Action::Scale { name: "m2".into(), replicas: wanted };
         assert_eq!(decide(&spec, &seen, now()).action, scaled);
     }
 }
@@ -1473,10 +1259,7 @@ fn a_volume_grows_before_members_restart() {
     seen.wanted_template_hash = "other".into();
     assert_eq!(
         decide(&spec, &seen, now()).action,
-        Action::GrowClaim {
-            name: "m1".into(),
-            bytes: 20 << 30
-        }
+        Action::GrowClaim { name: "m1".into(), bytes: 20 << 30 }
     );
 }
 
@@ -1484,18 +1267,12 @@ fn a_volume_grows_before_members_restart() {
 fn restarts_wait_for_the_window_and_for_each_other() {
     let (mut spec, mut seen) = healthy(3);
     seen.wanted_template_hash = "other".into();
-    assert_eq!(
-        decide(&spec, &seen, now()).action,
-        Action::Roll { name: "m2".into() }
-    );
+    assert_eq!(decide(&spec, &seen, now()).action, Action::Roll { name: "m2".into() });
     // The Pod of m2 still has the old template: no other member restarts.
     seen.members[1].template_hash = "other".into();
     assert!(is_wait(&decide(&spec, &seen, now())));
     seen.members[1].pod.as_mut().unwrap().template_hash = "other".into();
-    assert_eq!(
-        decide(&spec, &seen, now()).action,
-        Action::Roll { name: "m3".into() }
-    );
+    assert_eq!(decide(&spec, &seen, now()).action, Action::Roll { name: "m3".into() });
     spec.maintenance.window = Some(metastore_operator_api::MaintenanceWindow {
         // now() is at eight in the morning.
         schedule: "0 2 * * *".into(),
@@ -1505,10 +1282,7 @@ fn restarts_wait_for_the_window_and_for_each_other() {
     assert!(is_wait(&decide(&spec, &seen, now())));
     // A member that does not serve restarts at any time: that undoes a bad template.
     fail(&mut seen, 3);
-    assert_eq!(
-        decide(&spec, &seen, now()).action,
-        Action::Roll { name: "m3".into() }
-    );
+    assert_eq!(decide(&spec, &seen, now()).action, Action::Roll { name: "m3".into() });
 }
 
 /// Alarms and users are those of the followed cluster, and a take-over raises an alarm there that must stay.
@@ -1518,14 +1292,8 @@ fn a_cluster_that_is_followed_is_left_alone() {
     spec.auth.enabled = true;
     seen.is_auth_enabled = Some(false);
     for kind in [AlarmKind::Corrupt, AlarmKind::Nospace] {
-        seen.alarms = vec![Alarm {
-            member_id: 77,
-            kind,
-        }];
-        assert!(!matches!(
-            decide(&spec, &seen, now()).action,
-            Action::Wait(_)
-        ));
+        seen.alarms = vec![Alarm { member_id: 77, kind }];
+        assert!(!matches!(decide(&spec, &seen, now()).action, Action::Wait(_)));
         let mut following = seen.clone();
         for member in &mut following.members {
             let Probe::Answered(answer) = &mut member.probe else {
@@ -1541,17 +1309,11 @@ fn a_cluster_that_is_followed_is_left_alone() {
 #[test]
 fn authentication_is_switched_on_once() {
     let (mut spec, mut seen) = healthy(1);
-    spec.auth = AuthSpec {
-        enabled: true,
-        ..AuthSpec::default()
-    };
+    spec.auth = AuthSpec { enabled: true, ..AuthSpec::default() };
     seen.is_auth_enabled = Some(false);
     assert_eq!(decide(&spec, &seen, now()).action, Action::EnableAuth);
     seen.is_auth_enabled = None;
-    assert!(
-        is_wait(&decide(&spec, &seen, now())),
-        "it is not known whether it is on"
-    );
+    assert!(is_wait(&decide(&spec, &seen, now())), "it is not known whether it is on");
     seen.is_auth_enabled = Some(true);
     assert!(is_wait(&decide(&spec, &seen, now())));
     spec.auth.enabled = false;
@@ -1574,10 +1336,8 @@ fn nobody_restarts_for_a_certificate_that_is_not_there() {
 #[test]
 fn tasks_are_done_step_by_step() {
     let (spec, mut seen) = healthy(3);
-    let mut compact = task(TaskSpec {
-        compact: Some(CompactTask { revision: 5 }),
-        ..TaskSpec::default()
-    });
+    let mut compact =
+        task(TaskSpec { compact: Some(CompactTask { revision: 5 }), ..TaskSpec::default() });
     seen.tasks = vec![compact.clone()];
     let step = |seen: &Observation| match decide(&spec, seen, now()).action {
         Action::Task { step, .. } => step,
@@ -1607,62 +1367,32 @@ fn the_place_of_a_followed_cluster_is_taken_once_and_its_clients_do_not_go_back(
         task.status.phase = JobPhase::Running;
         vec![task]
     };
-    let takeover = of(TaskSpec {
-        takeover: Some(TakeoverTask::default()),
-        ..TaskSpec::default()
-    });
+    let takeover = of(TaskSpec { takeover: Some(TakeoverTask::default()), ..TaskSpec::default() });
     let give_back = of(TaskSpec {
-        return_connections: Some(ConnectionsTask {
-            service: "etcd".into(),
-        }),
+        return_connections: Some(ConnectionsTask { service: "etcd".into() }),
         ..TaskSpec::default()
     });
     let ended = |spec: &ClusterSpec, seen: &Observation| match decide(spec, seen, now()).action {
-        Action::Task {
-            step: TaskStep::Finish { phase, .. },
-            ..
-        } => Some(phase),
+        Action::Task { step: TaskStep::Finish { phase, .. }, .. } => Some(phase),
         Action::Task { .. } => None,
         other => panic!("{other:?}"),
     };
     seen.tasks = takeover.clone();
-    assert_eq!(
-        ended(&spec, &seen),
-        Some(JobPhase::Failed),
-        "it does not follow another cluster"
-    );
-    spec.bootstrap = BootstrapSpec {
-        empty: None,
-        restore: None,
-        follow: Some(FollowBootstrap::default()),
-    };
-    assert!(
-        is_wait(&decide(&spec, &seen, now())),
-        "its progress is not known"
-    );
+    assert_eq!(ended(&spec, &seen), Some(JobPhase::Failed), "it does not follow another cluster");
+    spec.bootstrap =
+        BootstrapSpec { empty: None, restore: None, follow: Some(FollowBootstrap::default()) };
+    assert!(is_wait(&decide(&spec, &seen, now())), "its progress is not known");
     seen.follow = Some(FollowStatus::default());
     assert_eq!(ended(&spec, &seen), None);
-    seen.tasks = of(TaskSpec {
-        take_connections: Some(ConnectionsTask::default()),
-        ..TaskSpec::default()
-    });
-    assert_eq!(
-        ended(&spec, &seen),
-        Some(JobPhase::Failed),
-        "the other one does not answer"
-    );
-    seen.follow = Some(FollowStatus {
-        lag_revisions: Some(3),
-        ..FollowStatus::default()
-    });
+    seen.tasks =
+        of(TaskSpec { take_connections: Some(ConnectionsTask::default()), ..TaskSpec::default() });
+    assert_eq!(ended(&spec, &seen), Some(JobPhase::Failed), "the other one does not answer");
+    seen.follow = Some(FollowStatus { lag_revisions: Some(3), ..FollowStatus::default() });
     assert_eq!(ended(&spec, &seen), None);
     seen.tasks = give_back.clone();
     assert_eq!(ended(&spec, &seen), None);
     // An operator that was killed a moment ago may have done it.
-    seen.follow = Some(FollowStatus {
-        phase: FollowPhase::Alone,
-        ..FollowStatus::default()
-    });
+    seen.follow = Some(FollowStatus { phase: FollowPhase::Alone, ..FollowStatus::default() });
     seen.tasks = takeover;
     assert_eq!(ended(&spec, &seen), Some(JobPhase::Succeeded));
     seen.tasks = give_back;
@@ -1676,9 +1406,7 @@ fn a_task_replaces_a_member_that_does_not_serve() {
     spec.recovery.member_replacement.enabled = false;
     let replace = |member: &str| {
         task(TaskSpec {
-            replace_member: Some(ReplaceMemberTask {
-                member: member.into(),
-            }),
+            replace_member: Some(ReplaceMemberTask { member: member.into() }),
             ..TaskSpec::default()
         })
     };
@@ -1712,10 +1440,7 @@ fn a_task_replaces_a_member_that_does_not_serve() {
 #[test]
 fn a_task_says_what_it_waits_for() {
     let (spec, mut seen) = healthy(3);
-    let defragment = TaskSpec {
-        defrag: Some(DefragTask {}),
-        ..TaskSpec::default()
-    };
+    let defragment = TaskSpec { defrag: Some(DefragTask {}), ..TaskSpec::default() };
     let why = |seen: &Observation| why_task_waits(&defragment, &decide(&spec, seen, now()).status);
     assert_eq!(why(&seen), None);
     fail(&mut seen, 3);
@@ -1732,26 +1457,16 @@ fn space_is_given_back_by_one_member_at_a_time_and_not_again_and_again() {
             answer.db_in_use_bytes = 100 << 20;
         }
     }
-    assert_eq!(
-        decide(&spec, &seen, now()).action,
-        Action::Defragment { name: "m2".into() }
-    );
+    assert_eq!(decide(&spec, &seen, now()).action, Action::Defragment { name: "m2".into() });
     for member in &mut seen.members {
         member.defragmented_at = Some(earlier(60));
     }
-    assert!(
-        is_wait(&decide(&spec, &seen, now())),
-        "it did not help: not again within the hour"
-    );
+    assert!(is_wait(&decide(&spec, &seen, now())), "it did not help: not again within the hour");
 }
 
 #[test]
 fn a_member_that_has_started_once_never_joins_again() {
-    let sealed = Action::SetStart {
-        name: "m3".into(),
-        start: Start::Run,
-        member_id: Some(3),
-    };
+    let sealed = Action::SetStart { name: "m3".into(), start: Start::Run, member_id: Some(3) };
     let joining = || {
         let (spec, mut seen) = healthy(3);
         seen.members[2].phase = MemberPhase::Joining;
@@ -1794,9 +1509,8 @@ fn with_a_new_member(
     if !has_started {
         new.phase = MemberPhase::Joining;
         new.recorded_id = None;
-        new.join_list = (1..=4)
-            .map(|id| (format!("m{id}"), listed(id).peer_urls[0].clone()))
-            .collect();
+        new.join_list =
+            (1..=4).map(|id| (format!("m{id}"), listed(id).peer_urls[0].clone())).collect();
         in_list.name = String::new();
         seen.identity.as_mut().unwrap().pending = Some("m4".into());
     }
@@ -1807,19 +1521,13 @@ fn with_a_new_member(
 
 #[test]
 fn a_new_member_whose_node_is_lost_is_given_up_for_another() {
-    let removal = Action::RemoveMember {
-        id: 4,
-        name: "m4".into(),
-    };
+    let removal = Action::RemoveMember { id: 4, name: "m4".into() };
     for has_started in [false, true] {
         // Its node has had the time of unhealthyAfter, five minutes.
         let (spec, mut seen) = with_a_new_member(has_started, Some(earlier(301)));
         let decision = decide(&spec, &seen, now());
         assert_eq!(decision.action, removal);
-        assert_eq!(
-            state_of(&decision, "Degraded"),
-            ("True".into(), "NodeLost".into())
-        );
+        assert_eq!(state_of(&decision, "Degraded"), ("True".into(), "NodeLost".into()));
         assert_eq!(state_of(&decision, "Available").0, "True");
         let status = decision.status.members.last().unwrap();
         assert_eq!(status.state, MemberState::Starting);
@@ -1838,10 +1546,7 @@ fn a_new_member_that_is_wanted_no_more_is_not_waited_for() {
         let (mut spec, seen) = with_a_new_member(has_started, None);
         spec.replicas = 3;
         let name = "m4".into();
-        assert_eq!(
-            decide(&spec, &seen, now()).action,
-            Action::RemoveMember { id: 4, name }
-        );
+        assert_eq!(decide(&spec, &seen, now()).action, Action::RemoveMember { id: 4, name });
     }
 }
 
@@ -1851,10 +1556,7 @@ fn a_new_member_that_cannot_be_created_is_given_up_for_the_others() {
     let (mut spec, mut seen) = with_a_new_member(false, None);
     seen.members.pop();
     let creates = decide(&spec, &seen, now()).action;
-    assert!(
-        matches!(creates, Action::CreateMember { .. }),
-        "{creates:?}"
-    );
+    assert!(matches!(creates, Action::CreateMember { .. }), "{creates:?}");
     seen.refused = vec![format!("{creates:?}")];
     assert!(is_wait(&decide(&spec, &seen, now())));
     let name = "m4".into();
@@ -1885,13 +1587,7 @@ fn a_new_member_whose_node_may_still_react_is_waited_for() {
         panic!("it answers");
     };
     answer.is_learner = true;
-    assert_eq!(
-        decide(&spec, &seen, now()).action,
-        Action::Promote {
-            id: 4,
-            name: "m4".into()
-        }
-    );
+    assert_eq!(decide(&spec, &seen, now()).action, Action::Promote { id: 4, name: "m4".into() });
 }
 
 #[test]
@@ -1902,11 +1598,7 @@ fn the_first_member_may_not_form_again_before_the_cluster_counts_as_formed() {
     seen.members[0].recorded_id = None;
     assert_eq!(
         decide(&spec, &seen, now()).action,
-        Action::SetStart {
-            name: "m1".into(),
-            start: Start::Run,
-            member_id: Some(1),
-        }
+        Action::SetStart { name: "m1".into(), start: Start::Run, member_id: Some(1) }
     );
     seen.members[0].phase = MemberPhase::Running;
     seen.members[0].recorded_id = Some(1);
@@ -1938,25 +1630,16 @@ fn a_waiting_learner_holds_up_members_but_neither_certificates_nor_volumes() {
     for (spec, seen) in [never_started, silent, catching_up] {
         let waits = decide(&spec, &seen, now());
         assert!(is_wait(&waits), "{:?}", waits.action);
-        assert_eq!(
-            state_of(&waits, "Progressing"),
-            ("True".into(), "ScalingOut".into())
-        );
+        assert_eq!(state_of(&waits, "Progressing"), ("True".into(), "ScalingOut".into()));
 
         let mut renewal = seen.clone();
         renewal.stale_objects = vec!["Secret/c-server-tls".into()];
-        assert_eq!(
-            decide(&spec, &renewal, now()).action,
-            Action::ApplyStaticObjects
-        );
+        assert_eq!(decide(&spec, &renewal, now()).action, Action::ApplyStaticObjects);
 
         let mut growth = seen.clone();
         growth.wanted_storage_bytes = 20 << 30;
         for name in ["m1", "m2", "m3", "m4"] {
-            let grows = Action::GrowClaim {
-                name: name.into(),
-                bytes: 20 << 30,
-            };
+            let grows = Action::GrowClaim { name: name.into(), bytes: 20 << 30 };
             assert_eq!(decide(&spec, &growth, now()).action, grows);
             let mut members = growth.members.iter_mut();
             let member = members.find(|member| member.name == name).unwrap();
@@ -1976,13 +1659,7 @@ fn a_waiting_learner_holds_up_members_but_neither_certificates_nor_volumes() {
 #[test]
 fn a_learner_is_promoted_when_it_has_nine_tenths_of_the_log() {
     let (spec, seen) = with_a_learner_of(900);
-    assert_eq!(
-        decide(&spec, &seen, now()).action,
-        Action::Promote {
-            id: 4,
-            name: "m4".into()
-        }
-    );
+    assert_eq!(decide(&spec, &seen, now()).action, Action::Promote { id: 4, name: "m4".into() });
 }
 
 #[test]
@@ -2002,11 +1679,7 @@ fn a_replacement_that_must_wait_does_not_keep_volumes_from_growing() {
 fn a_template_that_was_given_up_is_known_by_what_it_is() {
     let text = |spec: &ClusterSpec| serde_json::to_string(spec).unwrap();
     let good = ClusterSpec::default();
-    let wanted = ClusterSpec {
-        replicas: 5,
-        hibernated: true,
-        ..ClusterSpec::default()
-    };
+    let wanted = ClusterSpec { replicas: 5, hibernated: true, ..ClusterSpec::default() };
     let around = Surroundings {
         identity: Some(Identity {
             good_spec: Some(text(&good)),
@@ -2036,20 +1709,14 @@ fn a_template_that_was_given_up_is_known_by_what_it_is() {
         set_back_at(now(), generation, hash, spec)
     };
     let ((reason, message), followed) = set_back(2, "bad", &wanted).unwrap();
-    assert_eq!(
-        (reason.as_str(), message.as_str()),
-        ("RolledBack", "m1 did not serve")
-    );
+    assert_eq!((reason.as_str(), message.as_str()), ("RolledBack", "m1 did not serve"));
     assert_eq!(followed.good_template.as_deref(), Some("old"));
     assert_eq!(followed.spec.replicas, good.replicas);
     assert!(followed.spec.hibernated, "it counts at once");
     assert_eq!(set_back(2, "mended", &wanted), None);
     assert_eq!(set_back(3, "bad", &wanted), None, "it is tried again");
     let ((reason, _), _) = set_back(2, "bad", &good).unwrap();
-    assert_eq!(
-        reason, "OperatorRolledBack",
-        "the owner has changed nothing"
-    );
+    assert_eq!(reason, "OperatorRolledBack", "the owner has changed nothing");
     let later = now().checked_add(Duration::from_secs(3600)).unwrap();
     let is_tried_again = |spec: &ClusterSpec| set_back_at(later, 2, "bad", spec).is_none();
     assert!(is_tried_again(&good), "nothing else would end it");
@@ -2061,10 +1728,7 @@ fn a_template_that_was_given_up_is_known_by_what_it_is() {
 fn an_older_spec_neither_switches_authentication_off_nor_deletes_more_volumes() {
     let good = serde_json::to_string(&ClusterSpec::default()).unwrap();
     let around = Surroundings {
-        identity: Some(Identity {
-            good_spec: Some(good),
-            ..Identity::default()
-        }),
+        identity: Some(Identity { good_spec: Some(good), ..Identity::default() }),
         ..Surroundings::default()
     };
     let mut wanted = ClusterSpec::default();
@@ -2085,10 +1749,7 @@ fn an_older_spec_neither_switches_authentication_off_nor_deletes_more_volumes() 
     assert_eq!(spec.storage.retain, wanted.storage.retain);
     assert_eq!(spec.recovery, wanted.recovery);
     assert!(followed(None).auth.enabled, "it may be on");
-    assert!(
-        !followed(Some(false)).auth.enabled,
-        "it waits for a good spec"
-    );
+    assert!(!followed(Some(false)).auth.enabled, "it waits for a good spec");
 }
 
 #[test]
@@ -2099,10 +1760,7 @@ fn volumes_and_notes_say_what_a_spec_leads_to() {
         ..ClaimObservation::default()
     };
     let around = Surroundings {
-        identity: Some(Identity {
-            cluster_id: Some(7),
-            ..Identity::default()
-        }),
+        identity: Some(Identity { cluster_id: Some(7), ..Identity::default() }),
         claims: vec![claim(20, 10), claim(15, 15), claim(20, 0)],
         image_tags: vec!["0.10.0".into(), "0.9.1".into(), "latest".into()],
     };
@@ -2165,9 +1823,7 @@ fn members_without_notes_take_plain_text_and_tls() {
     };
     let new = Surroundings::default();
     assert_eq!(mode(&new), TlsMode::Required);
-    let left = Surroundings {
-        claims: vec![ClaimObservation::default()],
-        ..Surroundings::default()
-    };
+    let left =
+        Surroundings { claims: vec![ClaimObservation::default()], ..Surroundings::default() };
     assert_eq!(mode(&left), TlsMode::Preferred);
 }

@@ -14,10 +14,7 @@ use metastore_operator_core::{
 
 fn spec() -> ClusterSpec {
     ClusterSpec {
-        auth: AuthSpec {
-            enabled: true,
-            ..AuthSpec::default()
-        },
+        auth: AuthSpec { enabled: true, ..AuthSpec::default() },
         ..ClusterSpec::default()
     }
 }
@@ -25,18 +22,11 @@ fn spec() -> ClusterSpec {
 #[test]
 fn users_are_left_alone_where_the_operator_has_no_say() {
     let member = |follows: bool| MemberObservation {
-        probe: Probe::Answered(MemberAnswer {
-            cluster_id: 7,
-            follows,
-            ..MemberAnswer::default()
-        }),
+        probe: Probe::Answered(MemberAnswer { cluster_id: 7, follows, ..MemberAnswer::default() }),
         ..MemberObservation::default()
     };
     let seen = Observation {
-        identity: Some(Identity {
-            cluster_id: Some(7),
-            ..Identity::default()
-        }),
+        identity: Some(Identity { cluster_id: Some(7), ..Identity::default() }),
         list: Some(Vec::new()),
         login: Login::Operator,
         members: vec![member(false)],
@@ -44,10 +34,7 @@ fn users_are_left_alone_where_the_operator_has_no_say() {
     };
     assert!(may_change_users(&spec(), &seen));
     assert!(!may_change_users(&ClusterSpec::default(), &seen));
-    let paused = ClusterSpec {
-        paused: true,
-        ..spec()
-    };
+    let paused = ClusterSpec { paused: true, ..spec() };
     assert!(!may_change_users(&paused, &seen));
     let changes: [fn(&mut Observation); 5] = [
         |seen| seen.is_paused_by_annotation = true,
@@ -61,10 +48,7 @@ fn users_are_left_alone_where_the_operator_has_no_say() {
         change(&mut seen);
         assert!(!may_change_users(&spec(), &seen), "{number}");
     }
-    let following = Observation {
-        members: vec![member(true)],
-        ..seen
-    };
+    let following = Observation { members: vec![member(true)], ..seen };
     assert!(!may_change_users(&spec(), &following));
 }
 
@@ -72,10 +56,7 @@ fn users_are_left_alone_where_the_operator_has_no_say() {
 fn a_user_says_what_it_waits_for() {
     let mut user = MetaStoreUser::new(
         "orders",
-        UserSpec {
-            cluster_ref: LocalReference { name: "c".into() },
-            ..UserSpec::default()
-        },
+        UserSpec { cluster_ref: LocalReference { name: "c".into() }, ..UserSpec::default() },
     );
     user.metadata.generation = Some(1);
     let why = |user: &MetaStoreUser, cluster: Option<&MetaStoreCluster>| {
@@ -102,10 +83,7 @@ fn a_user_says_what_it_waits_for() {
     cluster.status = Some(available("False"));
     let message = why(&user, Some(&cluster)).unwrap();
     assert!(message.contains("no quorum"), "{message}");
-    user.status = Some(UserStatus {
-        observed_generation: Some(1),
-        ..UserStatus::default()
-    });
+    user.status = Some(UserStatus { observed_generation: Some(1), ..UserStatus::default() });
     assert_eq!(why(&user, Some(&cluster)), None, "the cluster has it");
     user.status = None;
     cluster.status = Some(available("True"));

@@ -70,13 +70,11 @@ fn lasting_config(cluster: &Cluster<'_>, member: &str) -> BTreeMap<String, Value
     // The server takes this for every address of the Pod, of IPv6, too.
     let listen = |scheme: &str, port: u16| format!("{scheme}://0.0.0.0:{port}");
     let client_schemes = spec.tls.client.mode.schemes().iter();
-    let client_listen: Vec<_> = client_schemes
-        .map(|scheme| listen(scheme, names::CLIENT_PORT))
-        .collect();
+    let client_listen: Vec<_> =
+        client_schemes.map(|scheme| listen(scheme, names::CLIENT_PORT)).collect();
     let peer_schemes = spec.tls.peer.mode.schemes().iter();
-    let mut peer_listen: Vec<_> = peer_schemes
-        .map(|scheme| listen(scheme, names::PEER_PORT))
-        .collect();
+    let mut peer_listen: Vec<_> =
+        peer_schemes.map(|scheme| listen(scheme, names::PEER_PORT)).collect();
     // Members that take both need no restart when they begin to call each other with TLS.
     peer_listen.sort();
     let milliseconds = |duration: &metastore_operator_api::DurationText, default_ms: u64| {
@@ -86,27 +84,12 @@ fn lasting_config(cluster: &Cluster<'_>, member: &str) -> BTreeMap<String, Value
     let mut file = BTreeMap::from([
         ("name".to_owned(), json!(member)),
         ("data-dir".to_owned(), json!(DATA_FOLDER)),
-        (
-            "listen-client-urls".to_owned(),
-            json!(client_listen.join(",")),
-        ),
+        ("listen-client-urls".to_owned(), json!(client_listen.join(","))),
         ("listen-peer-urls".to_owned(), json!(peer_listen.join(","))),
-        (
-            "listen-metrics-urls".to_owned(),
-            json!(listen("http", names::METRICS_PORT)),
-        ),
-        (
-            "advertise-client-urls".to_owned(),
-            json!(cluster.client_urls(member).join(",")),
-        ),
-        (
-            "heartbeat-interval".to_owned(),
-            milliseconds(&config.heartbeat_interval, 100),
-        ),
-        (
-            "election-timeout".to_owned(),
-            milliseconds(&config.election_timeout, 1000),
-        ),
+        ("listen-metrics-urls".to_owned(), json!(listen("http", names::METRICS_PORT))),
+        ("advertise-client-urls".to_owned(), json!(cluster.client_urls(member).join(","))),
+        ("heartbeat-interval".to_owned(), milliseconds(&config.heartbeat_interval, 100)),
+        ("election-timeout".to_owned(), milliseconds(&config.election_timeout, 1000)),
         ("log-level".to_owned(), json!(log_level(config.log_level))),
     ]);
     if config.compaction.retention != "0" {
@@ -115,10 +98,7 @@ fn lasting_config(cluster: &Cluster<'_>, member: &str) -> BTreeMap<String, Value
             CompactionMode::Revision => "revision",
         };
         file.insert("auto-compaction-mode".to_owned(), json!(mode));
-        file.insert(
-            "auto-compaction-retention".to_owned(),
-            json!(config.compaction.retention),
-        );
+        file.insert("auto-compaction-retention".to_owned(), json!(config.compaction.retention));
     }
     if spec.tls.client.mode.is_encrypted() {
         let mut security = json!({
@@ -185,20 +165,15 @@ pub fn config_file(cluster: &Cluster<'_>, member: &str, start: &MemberStart) -> 
         MemberStart::Join { token, members } => ("existing", token.clone(), members.clone()),
         // With an empty volume, a server that joins a cluster of which it is the only member has no other member to ask, and
         // ends. So a member whose volume was wiped neither forms a cluster nor votes again in a term in which it has voted.
-        MemberStart::Run | MemberStart::ForceNewCluster | MemberStart::ResetRootPassword => (
-            "existing",
-            "this-member-must-have-its-data".to_owned(),
-            vec![own],
-        ),
+        MemberStart::Run | MemberStart::ForceNewCluster | MemberStart::ResetRootPassword => {
+            ("existing", "this-member-must-have-its-data".to_owned(), vec![own])
+        }
     };
     // A new member has the URL with which it was added, also when the others change theirs meanwhile.
     let own_url = members.iter().find(|(name, _)| name == member);
     let own_url = own_url.map(|(_, url)| json!(url));
     file.insert("initial-advertise-peer-urls".to_owned(), json!(own_url));
-    let members: Vec<_> = members
-        .iter()
-        .map(|(name, url)| format!("{name}={url}"))
-        .collect();
+    let members: Vec<_> = members.iter().map(|(name, url)| format!("{name}={url}")).collect();
     file.insert("initial-cluster-state".to_owned(), json!(state));
     file.insert("initial-cluster-token".to_owned(), json!(token));
     file.insert("initial-cluster".to_owned(), json!(members.join(",")));

@@ -57,10 +57,7 @@ impl Cluster<'_> {
 
     /// The wanted version of the server.
     pub fn server_version(&self) -> &str {
-        self.spec
-            .version
-            .as_deref()
-            .unwrap_or(&self.platform.server_version)
+        self.spec.version.as_deref().unwrap_or(&self.platform.server_version)
     }
 
     /// `http` or `https`: what the operator and its Jobs speak to members.
@@ -80,12 +77,7 @@ impl Cluster<'_> {
 
     /// Where the other members reach a member.
     pub fn peer_url(&self, member: &str) -> String {
-        format!(
-            "{}://{}:{}",
-            self.peer_scheme(),
-            self.host(member),
-            names::PEER_PORT
-        )
+        format!("{}://{}:{}", self.peer_scheme(), self.host(member), names::PEER_PORT)
     }
 
     /// Where the operator's Jobs reach a member.
@@ -122,12 +114,7 @@ impl Cluster<'_> {
 
     /// Names of the Secrets with certificates.
     pub fn tls_secrets(&self) -> TlsSecrets {
-        let given = self
-            .spec
-            .tls
-            .issuer
-            .as_ref()
-            .and_then(|issuer| issuer.secrets.as_ref());
+        let given = self.spec.tls.issuer.as_ref().and_then(|issuer| issuer.secrets.as_ref());
         match given {
             Some(given) => TlsSecrets {
                 server: given.server.clone(),
@@ -152,10 +139,7 @@ impl Cluster<'_> {
 
     /// The Pods that work on backups.
     pub fn job_pods(&self) -> JobPods {
-        JobPods {
-            service_account_name: self.service_account().to_owned(),
-            ..self.spec.job_pods()
-        }
+        JobPods { service_account_name: self.service_account().to_owned(), ..self.spec.job_pods() }
     }
 
     /// Name of the Secret with the password of `root`.

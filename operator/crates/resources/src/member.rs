@@ -159,18 +159,8 @@ fn pod_spec(cluster: &Cluster<'_>, member: &str) -> Value {
     ];
     let secrets = cluster.tls_secrets();
     for (is_encrypted, name, secret, folder) in [
-        (
-            spec.tls.client.mode.is_encrypted(),
-            "server-tls",
-            secrets.server,
-            SERVER_TLS_FOLDER,
-        ),
-        (
-            spec.tls.peer.mode.is_encrypted(),
-            "peer-tls",
-            secrets.peer,
-            PEER_TLS_FOLDER,
-        ),
+        (spec.tls.client.mode.is_encrypted(), "server-tls", secrets.server, SERVER_TLS_FOLDER),
+        (spec.tls.peer.mode.is_encrypted(), "peer-tls", secrets.peer, PEER_TLS_FOLDER),
     ] {
         if is_encrypted {
             volumes.push(
@@ -180,15 +170,11 @@ fn pod_spec(cluster: &Cluster<'_>, member: &str) -> Value {
         }
     }
     if let Some(follow) = &spec.bootstrap.follow {
-        let tls = follow
-            .tls_secret_ref
-            .as_ref()
-            .map(|secret| secret.name.clone());
+        let tls = follow.tls_secret_ref.as_ref().map(|secret| secret.name.clone());
         let root = spec.auth.enabled.then(|| cluster.root_secret());
-        for (name, secret, folder) in [
-            ("follow-tls", tls, FOLLOW_TLS_FOLDER),
-            ("follow-root", root, FOLLOW_ROOT_FOLDER),
-        ] {
+        for (name, secret, folder) in
+            [("follow-tls", tls, FOLLOW_TLS_FOLDER), ("follow-root", root, FOLLOW_ROOT_FOLDER)]
+        {
             let Some(secret) = secret else { continue };
             // After the take-over it is not needed, and may be deleted together with the other cluster.
             let source = json!({"secretName": secret, "defaultMode": 0o440, "optional": true});
@@ -246,12 +232,7 @@ fn pod_spec(cluster: &Cluster<'_>, member: &str) -> Value {
     });
     scheduling(cluster, &mut pod);
     if !spec.image.pull_secrets.is_empty() {
-        let secrets: Vec<_> = spec
-            .image
-            .pull_secrets
-            .iter()
-            .map(|s| json!({"name": s}))
-            .collect();
+        let secrets: Vec<_> = spec.image.pull_secrets.iter().map(|s| json!({"name": s})).collect();
         pod["imagePullSecrets"] = json!(secrets);
     }
     pod
@@ -325,10 +306,7 @@ fn add_restore(cluster: &Cluster<'_>, member: &str, restore: &SeedRestore, pod: 
         ("dataFolder", json!(DATA_FOLDER)),
         ("name", json!(member)),
         ("peerUrl", json!(cluster.peer_url(member))),
-        (
-            "configFile",
-            json!(format!("{CONFIG_FOLDER}/{CONFIG_FILE}")),
-        ),
+        ("configFile", json!(format!("{CONFIG_FOLDER}/{CONFIG_FILE}"))),
         ("bumpRevision", json!(restore.bump_revision)),
         ("minRevision", json!(restore.min_revision)),
     ] {

@@ -112,18 +112,9 @@ pub(crate) fn store_mounts(store: &BackupStore) -> (Vec<Value>, Vec<Value>, Vec<
         );
     }
     let credentials = [
-        store
-            .s3
-            .as_ref()
-            .and_then(|s3| s3.credentials_secret_ref.as_ref()),
-        store
-            .gcs
-            .as_ref()
-            .and_then(|gcs| gcs.credentials_secret_ref.as_ref()),
-        store
-            .azure
-            .as_ref()
-            .and_then(|azure| azure.credentials_secret_ref.as_ref()),
+        store.s3.as_ref().and_then(|s3| s3.credentials_secret_ref.as_ref()),
+        store.gcs.as_ref().and_then(|gcs| gcs.credentials_secret_ref.as_ref()),
+        store.azure.as_ref().and_then(|azure| azure.credentials_secret_ref.as_ref()),
     ];
     let environment = credentials
         .into_iter()

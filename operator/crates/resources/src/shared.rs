@@ -67,11 +67,7 @@ pub fn unwanted_objects(
     }
     if capabilities.cert_manager {
         let name = cluster.name;
-        let secrets = [
-            names::server_secret,
-            names::peer_secret,
-            names::client_secret,
-        ];
+        let secrets = [names::server_secret, names::peer_secret, names::client_secret];
         let certificate =
             |secret: fn(&str) -> String| ("cert-manager.io/v1", "Certificate", secret(name));
         all.extend(secrets.map(certificate));
@@ -244,11 +240,7 @@ fn qualified(cluster: &Cluster<'_>, name: &str) -> Vec<String> {
 /// sign their names for any namespace.
 fn certificates(cluster: &Cluster<'_>) -> Vec<Value> {
     let tls = &cluster.spec.tls;
-    let Some(issuer) = tls
-        .issuer
-        .as_ref()
-        .and_then(|issuer| issuer.cert_manager.as_ref())
-    else {
+    let Some(issuer) = tls.issuer.as_ref().and_then(|issuer| issuer.cert_manager.as_ref()) else {
         return Vec::new();
     };
     let secrets = cluster.tls_secrets();
@@ -279,11 +271,7 @@ fn certificates(cluster: &Cluster<'_>) -> Vec<Value> {
     let both = ["digital signature", "server auth", "client auth"];
     vec![
         make(&secrets.server, server_names(cluster), &both),
-        make(
-            &secrets.client,
-            Vec::new(),
-            &["digital signature", "client auth"],
-        ),
+        make(&secrets.client, Vec::new(), &["digital signature", "client auth"]),
     ]
 }
 

@@ -122,44 +122,25 @@ fn what_a_spec_prefers_stays_beside_what_keeps_members_apart() {
     }});
     let antiaffinity = |scheduling: Value| {
         let spec = spec(json!({"scheduling": scheduling}));
-        let set = with(&spec, |cluster| {
-            stateful_set(cluster, "a", "running", 1, None)
-        })
-        .unwrap();
+        let set = with(&spec, |cluster| stateful_set(cluster, "a", "running", 1, None)).unwrap();
         let pod = set["spec"]["template"]["spec"].clone();
         let terms =
             pod["affinity"]["podAntiAffinity"]["preferredDuringSchedulingIgnoredDuringExecution"]
                 .clone();
         let keys = terms.as_array().into_iter().flatten();
         let keys: Vec<_> = keys
-            .map(|term| {
-                term["podAffinityTerm"]["topologyKey"]
-                    .as_str()
-                    .unwrap()
-                    .to_owned()
-            })
+            .map(|term| term["podAffinityTerm"]["topologyKey"].as_str().unwrap().to_owned())
             .collect();
-        (
-            keys,
-            pod["topologySpreadConstraints"]
-                .as_array()
-                .map_or(0, Vec::len),
-        )
+        (keys, pod["topologySpreadConstraints"].as_array().map_or(0, Vec::len))
     };
     let zone_and_node = ["topology.kubernetes.io/zone", "kubernetes.io/hostname"];
-    assert_eq!(
-        antiaffinity(json!({})),
-        (zone_and_node.map(String::from).to_vec(), 0)
-    );
+    assert_eq!(antiaffinity(json!({})), (zone_and_node.map(String::from).to_vec(), 0));
     let own = json!({"podAntiAffinity": {
         "preferredDuringSchedulingIgnoredDuringExecution": [preferred],
     }});
     assert_eq!(
         antiaffinity(json!({"affinity": own, "topologyKeys": ["kubernetes.io/hostname"]})),
-        (
-            vec!["rack".to_owned(), "kubernetes.io/hostname".to_owned()],
-            0
-        )
+        (vec!["rack".to_owned(), "kubernetes.io/hostname".to_owned()], 0)
     );
     assert_eq!(antiaffinity(json!({"spread": "Required"})), (Vec::new(), 2));
     assert_eq!(antiaffinity(json!({"spread": "Off"})), (Vec::new(), 0));
@@ -178,10 +159,7 @@ fn a_member_with_everything() {
         ..BackupStore::default()
     };
     let restore = SeedRestore {
-        source: RestoreSource {
-            store,
-            artifact: "data/prod/1/x.db".into(),
-        },
+        source: RestoreSource { store, artifact: "data/prod/1/x.db".into() },
         bump_revision: 1000,
         min_revision: 0,
     };
@@ -189,11 +167,7 @@ fn a_member_with_everything() {
         let set = stateful_set(cluster, "prod-abcde", "forming", 1, Some(&restore)).unwrap();
         let map = config_map(cluster, "prod-abcde", &MemberStart::Run);
         serde_json::from_value::<StatefulSet>(set.clone()).unwrap();
-        format!(
-            "{}\n{}",
-            pretty(&set),
-            map["data"]["metastore.yaml"].as_str().unwrap()
-        )
+        format!("{}\n{}", pretty(&set), map["data"]["metastore.yaml"].as_str().unwrap())
     });
     insta::assert_snapshot!(text);
 }
@@ -215,10 +189,7 @@ fn a_permissive_member_serves_plain_text_and_tls_on_one_port() {
             assert!(file.contains(line), "{line} is not in\n{file}");
         }
         assert!(file.contains("client-transport-security"), "{file}");
-        assert_eq!(
-            cluster.client_url("a"),
-            "https://a-0.prod-peer.data.svc:2379"
-        );
+        assert_eq!(cluster.client_url("a"), "https://a-0.prod-peer.data.svc:2379");
         let set = stateful_set(cluster, "a", "running", 1, None).unwrap();
         assert!(pretty(&set).contains("prod-server-tls"), "it is mounted");
     });
@@ -250,10 +221,7 @@ fn members_take_plain_text_and_tls_while_they_change() {
 
 #[test]
 fn the_shared_objects() {
-    let all = Capabilities {
-        cert_manager: true,
-        prometheus: true,
-    };
+    let all = Capabilities { cert_manager: true, prometheus: true };
     let spec = secure_spec();
     let objects = with(&spec, |cluster| shared_objects(cluster, 3, true, all));
     let mut text = String::new();
@@ -274,10 +242,7 @@ fn the_shared_objects() {
 fn the_jobs_of_a_backup() {
     let spec = secure_spec();
     let store = BackupStore {
-        pvc: Some(PvcStore {
-            claim_name: "backups".into(),
-            prefix: String::new(),
-        }),
+        pvc: Some(PvcStore { claim_name: "backups".into(), prefix: String::new() }),
         ..BackupStore::default()
     };
     let text = with(&spec, |cluster| {
@@ -312,10 +277,7 @@ fn the_jobs_of_a_backup() {
 fn a_restore_runs_like_the_jobs_that_made_and_tried_the_backup() {
     let store = BackupStore::default();
     let restore = SeedRestore {
-        source: RestoreSource {
-            store: store.clone(),
-            artifact: "a".into(),
-        },
+        source: RestoreSource { store: store.clone(), artifact: "a".into() },
         bump_revision: 0,
         min_revision: 0,
     };
@@ -323,10 +285,7 @@ fn a_restore_runs_like_the_jobs_that_made_and_tried_the_backup() {
     with(&spec(overlay), |cluster| {
         let set = stateful_set(cluster, "a", "forming", 1, Some(&restore)).unwrap();
         let containers = &set["spec"]["template"]["spec"]["initContainers"];
-        assert_eq!(
-            [&containers[0]["name"], &containers[1]["name"]],
-            ["own", "restore"]
-        );
+        assert_eq!([&containers[0]["name"], &containers[1]["name"]], ["own", "restore"]);
     });
     let with_resources = json!({"resources": {"limits": {"memory": "2Gi"}}});
     for spec in [spec(json!({})), spec(with_resources), secure_spec()] {
@@ -360,10 +319,7 @@ fn a_restore_runs_like_the_jobs_that_made_and_tried_the_backup() {
                     assert_eq!(or_empty(&member), or_empty(&job), "{field}");
                 }
                 assert_eq!(scratch(&member), scratch(&job));
-                assert_eq!(
-                    member["metadata"]["labels"]["team"],
-                    job["metadata"]["labels"]["team"]
-                );
+                assert_eq!(member["metadata"]["labels"]["team"], job["metadata"]["labels"]["team"]);
                 assert_eq!(
                     member["metadata"]["annotations"]["mesh"],
                     job["metadata"]["annotations"]["mesh"]
@@ -427,9 +383,7 @@ fn nobody_is_led_to_a_cluster_before_it_is_one() {
 #[test]
 fn every_pod_is_restricted() {
     let spec = secure_spec();
-    let set = with(&spec, |cluster| {
-        stateful_set(cluster, "m", "running", 1, None).unwrap()
-    });
+    let set = with(&spec, |cluster| stateful_set(cluster, "m", "running", 1, None).unwrap());
     let pod: Pod =
         serde_json::from_value(json!({"metadata": {}, "spec": set["spec"]["template"]["spec"]}))
             .unwrap();
@@ -450,15 +404,9 @@ fn every_pod_is_restricted() {
 #[test]
 fn a_platform_that_assigns_user_ids_finds_none_in_the_pods() {
     let spec = secure_spec();
-    let platform = Platform {
-        assigns_user_ids: true,
-        ..platform()
-    };
+    let platform = Platform { assigns_user_ids: true, ..platform() };
     let text = with(&spec, |cluster| {
-        let cluster = Cluster {
-            platform: &platform,
-            ..cluster.clone()
-        };
+        let cluster = Cluster { platform: &platform, ..cluster.clone() };
         pretty(&stateful_set(&cluster, "m", "running", 1, None).unwrap())
     });
     for field in ["runAsUser", "runAsGroup", "fsGroup\""] {
@@ -472,9 +420,7 @@ fn a_platform_that_assigns_user_ids_finds_none_in_the_pods() {
 fn a_service_mesh_is_told_to_leave_members_alone() {
     let annotation = "sidecar.istio.io/inject";
     let spec = spec(json!({"pods": {"annotations": {(annotation): "false"}}}));
-    let set = with(&spec, |cluster| {
-        stateful_set(cluster, "m", "running", 1, None).unwrap()
-    });
+    let set = with(&spec, |cluster| stateful_set(cluster, "m", "running", 1, None).unwrap());
     let template = &set["spec"]["template"]["metadata"];
     assert_eq!(template["annotations"][annotation], "false");
 }
@@ -483,14 +429,9 @@ fn a_service_mesh_is_told_to_leave_members_alone() {
 fn certificates_are_valid_for_further_names_and_addresses() {
     let mut spec = secure_spec();
     spec.tls.client.alt_names = vec!["store.example.org".into(), "192.0.2.7".into()];
-    let all = Capabilities {
-        cert_manager: true,
-        prometheus: false,
-    };
+    let all = Capabilities { cert_manager: true, prometheus: false };
     let objects = with(&spec, |cluster| shared_objects(cluster, 3, true, all));
-    let server = objects
-        .iter()
-        .find(|object| object["metadata"]["name"] == "prod-server-tls");
+    let server = objects.iter().find(|object| object["metadata"]["name"] == "prod-server-tls");
     let spec = &server.unwrap()["spec"];
     assert_eq!(spec["ipAddresses"], json!(["192.0.2.7"]));
     assert!(spec["dnsNames"].to_string().contains("store.example.org"));
@@ -523,10 +464,7 @@ fn a_quota_fits_the_smallest_volume() {
         let spec = spec(json!({"storage": {"size": "50Gi"}, "config": {"quota": quota}}));
         with(&spec, |cluster| {
             let smallest_volume_bytes = smallest.map(|size| size * GIBIBYTE);
-            let cluster = Cluster {
-                smallest_volume_bytes,
-                ..cluster.clone()
-            };
+            let cluster = Cluster { smallest_volume_bytes, ..cluster.clone() };
             cluster.quota_bytes() / GIBIBYTE
         })
     };
@@ -552,19 +490,14 @@ fn members_can_be_made_from_the_note_of_their_template() {
         let map = config_map(cluster, "prod-abcde", &MemberStart::Run);
         (template_hash(cluster).unwrap(), set, map)
     };
-    let (text, before) = with(&spec, |cluster| {
-        (member_template(cluster).unwrap(), make(cluster))
-    });
+    let (text, before) = with(&spec, |cluster| (member_template(cluster).unwrap(), make(cluster)));
     let newer = Platform {
         server_repository: "nowhere/metastore".into(),
         assigns_user_ids: true,
         ..platform()
     };
     with(&spec, |cluster| {
-        let mut cluster = Cluster {
-            platform: &newer,
-            ..cluster.clone()
-        };
+        let mut cluster = Cluster { platform: &newer, ..cluster.clone() };
         assert_ne!(make(&cluster), before);
         cluster.good_template = Some(&text);
         assert_eq!(make(&cluster), before);
@@ -585,12 +518,8 @@ fn a_joining_member_is_told_what_is_read_back() {
         ("b".to_owned(), "http://b:2380".to_owned()),
     ];
     let spec = spec(json!({}));
-    let start = MemberStart::Join {
-        token: "t".into(),
-        members: members.clone(),
-    };
-    let file = with(&spec, |cluster| {
-        metastore_operator_resources::config_file(cluster, "b", &start)
-    });
+    let start = MemberStart::Join { token: "t".into(), members: members.clone() };
+    let file =
+        with(&spec, |cluster| metastore_operator_resources::config_file(cluster, "b", &start));
     assert_eq!(join_list(&file), members);
 }

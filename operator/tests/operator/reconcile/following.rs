@@ -41,13 +41,7 @@ async fn the_service_of_a_followed_etcd_leads_to_the_cluster_and_back() {
     unfold(
         &stage,
         "clients are to use the cluster",
-        |world| {
-            add_task(
-                world,
-                "take",
-                json!({"takeConnections": {"service": "etcd"}}),
-            )
-        },
+        |world| add_task(world, "take", json!({"takeConnections": {"service": "etcd"}})),
         |world| phase(world, "take") == "Succeeded",
     )
     .await;
@@ -62,13 +56,7 @@ async fn the_service_of_a_followed_etcd_leads_to_the_cluster_and_back() {
     unfold(
         &stage,
         "clients are to use etcd again",
-        |world| {
-            add_task(
-                world,
-                "return",
-                json!({"returnConnections": {"service": "etcd"}}),
-            )
-        },
+        |world| add_task(world, "return", json!({"returnConnections": {"service": "etcd"}})),
         |world| phase(world, "return") == "Succeeded",
     )
     .await;
@@ -84,13 +72,7 @@ async fn the_service_of_a_followed_etcd_leads_to_the_cluster_and_back() {
     unfold(
         &stage,
         "clients are to use etcd all the same",
-        |world| {
-            add_task(
-                world,
-                "late",
-                json!({"returnConnections": {"service": "etcd"}}),
-            )
-        },
+        |world| add_task(world, "late", json!({"returnConnections": {"service": "etcd"}})),
         |world| phase(world, "late") == "Failed",
     )
     .await;

@@ -57,11 +57,7 @@ async fn a_job_whose_pod_cannot_start_says_why() {
         (Some(preparing.clone()), "", ""),
         (Some(preparing), mount, mount),
         (Some(no_secret), "", "secret \"keys\" not found"),
-        (
-            Some(no_node),
-            "",
-            "persistentvolumeclaim \"backups\" not found",
-        ),
+        (Some(no_node), "", "persistentvolumeclaim \"backups\" not found"),
     ] {
         match state_with(pod, warning).await {
             JobState::Waiting(why) => {
@@ -82,10 +78,7 @@ async fn a_sidecar_that_never_ends_keeps_no_job_from_its_end() {
             container("agent", ended),
         ]})
     };
-    let report = VerifyReport {
-        restore_seconds: 3,
-        message: "equal".into(),
-    };
+    let report = VerifyReport { restore_seconds: 3, message: "equal".into() };
     let text = serde_json::to_string(&report).unwrap();
     let state = state_with(Some(status(0, &text)), "").await;
     assert_eq!(state, JobState::Succeeded(JobReport::Verify(report)));

@@ -54,9 +54,7 @@ const LIFE: &[Chapter] = &[
         is_over: |world| {
             let is_lost = |claim: &Value| claim["status"]["phase"] == "Lost";
             has_voters(world, 3)
-                && !world
-                    .all("persistentvolumeclaims")
-                    .any(|(_, claim)| is_lost(claim))
+                && !world.all("persistentvolumeclaims").any(|(_, claim)| is_lost(claim))
         },
     },
     Chapter {
@@ -175,11 +173,7 @@ pub(super) async fn unfold(
     happens: fn(&mut World),
     is_over: fn(&World) -> bool,
 ) {
-    let chapter = Chapter {
-        title,
-        happens,
-        is_over,
-    };
+    let chapter = Chapter { title, happens, is_over };
     chapter.begin(stage);
     chapter.unfold(stage, "nothing else happens").await;
 }
@@ -212,42 +206,28 @@ pub(super) fn spec(world: &mut World) -> &mut Value {
 pub(super) fn has_voters(world: &World, count: usize) -> bool {
     let list = &world.facts.list;
     list.len() == count
-        && list
-            .iter()
-            .all(|member| !member.is_learner && world.runs(member.id))
+        && list.iter().all(|member| !member.is_learner && world.runs(member.id))
         && world.all("statefulsets").count() == count
 }
 
 pub(super) fn condition_is(world: &World, kind: &str, status: &str) -> bool {
     let cluster = world.object("metastoreclusters/c");
-    let mut conditions = cluster["status"]["conditions"]
-        .as_array()
-        .into_iter()
-        .flatten();
+    let mut conditions = cluster["status"]["conditions"].as_array().into_iter().flatten();
     conditions.any(|condition| condition["type"] == kind && condition["status"] == status)
 }
 
 fn follower(world: &World) -> u64 {
     let mut list = world.facts.list.iter();
-    list.find(|member| member.id != world.facts.leader)
-        .unwrap()
-        .id
+    list.find(|member| member.id != world.facts.leader).unwrap().id
 }
 
 fn raise(world: &mut World, kind: pb::AlarmType, member_id: u64) {
-    world.facts.alarms.push(pb::AlarmMember {
-        member_id,
-        alarm: kind as i32,
-    });
+    world.facts.alarms.push(pb::AlarmMember { member_id, alarm: kind as i32 });
 }
 
 fn is_defragmented(world: &World) -> bool {
     let sizes = &world.facts.sizes;
-    world
-        .facts
-        .list
-        .iter()
-        .all(|member| sizes.get(&member.id) == Some(&DB_IN_USE))
+    world.facts.list.iter().all(|member| sizes.get(&member.id) == Some(&DB_IN_USE))
 }
 
 impl Chapter {
@@ -275,11 +255,7 @@ impl Chapter {
             let outcome = stage.try_pass().await;
             let world = server.world.lock();
             let violations = &world.facts.violations;
-            assert!(
-                violations.is_empty(),
-                "{}, {when}: {violations:?}",
-                self.title
-            );
+            assert!(violations.is_empty(), "{}, {when}: {violations:?}", self.title);
             let is_quiet = server.changes.lock().len() == changes_before;
             if matches!(outcome, Some(Ok(_))) && is_quiet && (self.is_over)(&world) {
                 let formed = 1 + world.facts.restores;
@@ -308,18 +284,12 @@ struct Page {
 impl Page {
     fn of(stage: &Stage) -> Self {
         let world = stage.server.world.lock();
-        Self {
-            objects: world.objects.clone(),
-            facts: world.facts.clone(),
-        }
+        Self { objects: world.objects.clone(), facts: world.facts.clone() }
     }
 
     async fn open(&self, weather: Weather) -> Stage {
-        let world = World {
-            objects: self.objects.clone(),
-            facts: self.facts.clone(),
-            ..World::default()
-        };
+        let world =
+            World { objects: self.objects.clone(), facts: self.facts.clone(), ..World::default() };
         let stage = Stage::set(Server {
             world: Mutex::new(world),
             weather: Mutex::new(weather),
@@ -339,9 +309,7 @@ async fn operators_that_die_after_each_call_carry_a_cluster_through_its_life() {
     *stage.server.mortality.lock() = Mortality::Each;
     for chapter in LIFE {
         chapter.begin(&stage);
-        chapter
-            .unfold(&stage, "each operator dies of its first change")
-            .await;
+        chapter.unfold(&stage, "each operator dies of its first change").await;
     }
 }
 
@@ -394,10 +362,7 @@ async fn an_operator_that_dies_after_any_one_call_is_followed_by_one_that_goes_o
         "AuthDisable",
     ] {
         let is_so = |call: &String| call.starts_with(&format!("{method} of "));
-        assert!(
-            calls.iter().any(is_so),
-            "no operator called {method}: {calls:#?}"
-        );
+        assert!(calls.iter().any(is_so), "no operator called {method}: {calls:#?}");
     }
 }
 
@@ -427,9 +392,7 @@ async fn long_work_is_begun_once_and_looked_at() {
     });
     {
         let mut world = stage.server.world.lock();
-        world
-            .objects
-            .insert("metastoretasks/defrag".to_owned(), task);
+        world.objects.insert("metastoretasks/defrag".to_owned(), task);
         world.slow_method = Some("Defragment");
     }
     for _ in 0..5 {
@@ -463,27 +426,13 @@ async fn what_the_api_server_refuses_stands_in_the_status_until_it_does_not() {
     let progressing = || {
         let status = &stage.get("metastoreclusters/c")["status"];
         let conditions = status["conditions"].as_array().unwrap();
-        let found = conditions
-            .iter()
-            .find(|condition| condition["type"] == "Progressing");
+        let found = conditions.iter().find(|condition| condition["type"] == "Progressing");
         found.unwrap().clone()
     };
     let facts = stage.server.world.lock().facts.clone();
     for (of_method, part, code, reason, words) in [
-        (
-            "PATCH",
-            "/statefulsets/",
-            500,
-            "StepFailed",
-            "refused with 500",
-        ),
-        (
-            "PATCH",
-            "/statefulsets/",
-            429,
-            "StepFailed",
-            "refused with 429",
-        ),
+        ("PATCH", "/statefulsets/", 500, "StepFailed", "refused with 500"),
+        ("PATCH", "/statefulsets/", 429, "StepFailed", "refused with 429"),
         ("GET", "/pods", 503, "LookFailed", "refused with 503"),
     ] {
         stage.server.weather.lock().grudge = Some((of_method, part, code));

@@ -105,10 +105,7 @@ impl Default for Addresses {
         let any = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         Self {
             // Not those of other tests, 127.0 and 127.77.
-            network: [
-                100 + u8::try_from(network / 256 % 150).unwrap(),
-                network.to_be_bytes()[1],
-            ],
+            network: [100 + u8::try_from(network / 256 % 150).unwrap(), network.to_be_bytes()[1]],
             last: 0,
             port: any.local_addr().unwrap().port(),
         }
@@ -134,16 +131,10 @@ impl Addresses {
 pub(super) fn start(server: &Arc<Server>, addresses: &mut Addresses, id: u64) -> Running {
     let listener = addresses.listen();
     let address = listener.local_addr().unwrap().ip();
-    let router = axum::Router::new()
-        .fallback(serve)
-        .with_state((server.clone(), id, address));
+    let router = axum::Router::new().fallback(serve).with_state((server.clone(), id, address));
     let listener = tokio::net::TcpListener::from_std(listener).unwrap();
     let task = tokio::spawn(async move { axum::serve(listener, router).await.unwrap() });
-    Running {
-        id,
-        address,
-        server: task.abort_handle(),
-    }
+    Running { id, address, server: task.abort_handle() }
 }
 
 async fn serve(
@@ -152,9 +143,7 @@ async fn serve(
 ) -> Response {
     let method = request.uri().path().rsplit('/').next().unwrap().to_owned();
     let token = request.headers().get("token").cloned();
-    let body = axum::body::to_bytes(request.into_body(), BODY_BYTES_MAX)
-        .await
-        .unwrap();
+    let body = axum::body::to_bytes(request.into_body(), BODY_BYTES_MAX).await.unwrap();
     let is_slow = server.world.lock().slow_method == Some(method.as_str());
     if is_slow {
         *server.slow_calls.lock() += 1;
@@ -163,11 +152,7 @@ async fn serve(
     let (answer, change) = {
         let mut world = server.world.lock();
         // It has ended, or another one has its address.
-        if !world
-            .running
-            .values()
-            .any(|m| m.id == id && m.address == address)
-        {
+        if !world.running.values().any(|m| m.id == id && m.address == address) {
             return refused((Code::Unavailable, "it has ended"));
         }
         let before = world.facts.clone();
@@ -198,27 +183,14 @@ async fn serve(
     )]);
     let body =
         Full::new(axum::body::Bytes::from(bytes)).with_trailers(async { Some(Ok(trailers)) });
-    (
-        [(header::CONTENT_TYPE, "application/grpc")],
-        Body::new(body),
-    )
-        .into_response()
+    ([(header::CONTENT_TYPE, "application/grpc")], Body::new(body)).into_response()
 }
 
 fn refused((code, text): (Code, &'static str)) -> Response {
     let headers = [
-        (
-            header::CONTENT_TYPE,
-            HeaderValue::from_static("application/grpc"),
-        ),
-        (
-            header::HeaderName::from_static("grpc-status"),
-            HeaderValue::from(code as i32),
-        ),
-        (
-            header::HeaderName::from_static("grpc-message"),
-            HeaderValue::from_static(text),
-        ),
+        (header::CONTENT_TYPE, HeaderValue::from_static("application/grpc")),
+        (header::HeaderName::from_static("grpc-status"), HeaderValue::from(code as i32)),
+        (header::HeaderName::from_static("grpc-message"), HeaderValue::from_static(text)),
     ];
     (headers, Body::empty()).into_response()
 }
@@ -235,12 +207,7 @@ impl World {
     }
 
     pub(super) fn has_majority(&self) -> bool {
-        let voters = self
-            .facts
-            .list
-            .iter()
-            .filter(|member| !member.is_learner)
-            .count();
+        let voters = self.facts.list.iter().filter(|member| !member.is_learner).count();
         self.running_voters() > voters / 2
     }
 
@@ -254,9 +221,7 @@ impl World {
         if config.contains("initial-cluster-state: \"new\"") {
             facts.formed += 1;
             if facts.formed > 1 + facts.restores {
-                facts
-                    .violations
-                    .push(format!("{name} formed a second cluster"));
+                facts.violations.push(format!("{name} formed a second cluster"));
             }
             facts.last_id += 1;
             let id = facts.last_id;
@@ -393,10 +358,7 @@ impl World {
                 Ok(Vec::new())
             }
             "RoleAdd" => match std::mem::replace(&mut self.facts.auth.has_role, true) {
-                true => Err((
-                    Code::FailedPrecondition,
-                    "etcdserver: role name already exists",
-                )),
+                true => Err((Code::FailedPrecondition, "etcdserver: role name already exists")),
                 false => Ok(Vec::new()),
             },
             "UserGrantRole" => {
@@ -409,10 +371,7 @@ impl World {
                     self.facts.auth.is_on = true;
                     Ok(Vec::new())
                 }
-                false => Err((
-                    Code::FailedPrecondition,
-                    "etcdserver: root user does not exist",
-                )),
+                false => Err((Code::FailedPrecondition, "etcdserver: root user does not exist")),
             },
             "AuthDisable" => {
                 self.facts.auth.is_on = false;
@@ -441,20 +400,11 @@ impl World {
 
     fn add(&mut self, request: &pb::MemberAddRequest) -> Answer {
         let facts = &mut self.facts;
-        if facts
-            .list
-            .iter()
-            .any(|member| member.peer_ur_ls == request.peer_ur_ls)
-        {
-            return Err((
-                Code::FailedPrecondition,
-                "etcdserver: Peer URLs already exists",
-            ));
+        if facts.list.iter().any(|member| member.peer_ur_ls == request.peer_ur_ls) {
+            return Err((Code::FailedPrecondition, "etcdserver: Peer URLs already exists"));
         }
         if !request.is_learner {
-            facts
-                .violations
-                .push("a member was added that votes at once".into());
+            facts.violations.push("a member was added that votes at once".into());
         }
         if facts.list.iter().any(|member| member.is_learner) {
             return Err((
@@ -475,9 +425,7 @@ impl World {
     fn promote(&mut self, request: &pb::MemberPromoteRequest) -> Answer {
         let is_ready = self.runs(request.id);
         let mut list = self.facts.list.iter_mut();
-        let member = list
-            .find(|member| member.id == request.id)
-            .ok_or(UNKNOWN_MEMBER)?;
+        let member = list.find(|member| member.id == request.id).ok_or(UNKNOWN_MEMBER)?;
         if !is_ready || !member.is_learner {
             let text = "etcdserver: can only promote a learner member which is in sync with leader";
             return Err((Code::FailedPrecondition, text));
@@ -487,30 +435,20 @@ impl World {
     }
 
     fn remove(&mut self, request: &pb::MemberRemoveRequest) -> Answer {
-        let position = self
-            .facts
-            .list
-            .iter()
-            .position(|member| member.id == request.id);
+        let position = self.facts.list.iter().position(|member| member.id == request.id);
         let removed = self.facts.list.remove(position.ok_or(UNKNOWN_MEMBER)?);
         if !removed.is_learner && self.facts.leader == request.id && self.facts.list.len() > 1 {
-            self.facts
-                .violations
-                .push(format!("the leader {:x} was removed", request.id));
+            self.facts.violations.push(format!("the leader {:x} was removed", request.id));
         }
         if !self.has_majority() {
-            self.facts
-                .violations
-                .push(format!("no quorum without {:x}", request.id));
+            self.facts.violations.push(format!("no quorum without {:x}", request.id));
         }
         Ok(pb::MemberRemoveResponse::default().encode_to_vec())
     }
 
     fn update(&mut self, request: &pb::MemberUpdateRequest) -> Answer {
         let mut list = self.facts.list.iter_mut();
-        let member = list
-            .find(|member| member.id == request.id)
-            .ok_or(UNKNOWN_MEMBER)?;
+        let member = list.find(|member| member.id == request.id).ok_or(UNKNOWN_MEMBER)?;
         member.peer_ur_ls.clone_from(&request.peer_ur_ls);
         Ok(pb::MemberUpdateResponse::default().encode_to_vec())
     }
@@ -521,10 +459,7 @@ impl World {
         }
         let is_voter = |member: &pb::Member| member.id == request.target_id && !member.is_learner;
         if !self.facts.list.iter().any(is_voter) || !self.runs(request.target_id) {
-            return Err((
-                Code::FailedPrecondition,
-                "etcdserver: bad leader transferee",
-            ));
+            return Err((Code::FailedPrecondition, "etcdserver: bad leader transferee"));
         }
         self.facts.leader = request.target_id;
         Ok(pb::MoveLeaderResponse::default().encode_to_vec())
@@ -537,10 +472,7 @@ impl World {
         if request.action == AlarmAction::Deactivate as i32 {
             self.facts.alarms.retain(|alarm| !is_meant(alarm));
         }
-        pb::AlarmResponse {
-            alarms: self.facts.alarms.clone(),
-            ..pb::AlarmResponse::default()
-        }
+        pb::AlarmResponse { alarms: self.facts.alarms.clone(), ..pb::AlarmResponse::default() }
     }
 
     fn compact(&mut self, request: &pb::CompactionRequest) -> Answer {

@@ -102,9 +102,7 @@ fn knows_all_passwords(world: &World) -> bool {
     let users = &world.facts.auth.users;
     let is_known = |secret: &str, user: &str| {
         let password = &world.object(secret)["data"]["password"];
-        users
-            .get(user)
-            .is_some_and(|known| *password == base64(known))
+        users.get(user).is_some_and(|known| *password == base64(known))
     };
     is_known("secrets/c-root", "root")
         && is_known("secrets/c-operator", names::OPERATOR_USER)
@@ -118,11 +116,7 @@ async fn all_secrets_of_a_cluster_may_be_deleted() {
     unfold(
         &stage,
         "kubectl delete secret -l metastore.io/cluster=c",
-        |world| {
-            world
-                .objects
-                .retain(|path, _| !path.starts_with("secrets/"))
-        },
+        |world| world.objects.retain(|path, _| !path.starts_with("secrets/")),
         knows_all_passwords,
     )
     .await;
@@ -149,9 +143,7 @@ async fn volumes_and_the_spec_bring_everything_back() {
     for path in stage.paths("configmaps") {
         let config = stage.get(&path)["data"][CONFIG_FILE].clone();
         let mut lines = config.as_str().unwrap().lines();
-        let urls = lines
-            .find(|line| line.contains("listen-peer-urls"))
-            .unwrap();
+        let urls = lines.find(|line| line.contains("listen-peer-urls")).unwrap();
         assert!(!urls.contains("http://"), "{urls}");
     }
     unfold(
@@ -209,12 +201,7 @@ async fn a_service_of_somebody_else_is_not_taken_over() {
     let stage = Stage::set(Server::default()).await;
     let service = json!({"metadata": {"name": "c-peer"}, "spec": {"selector": {"app": "etcd"}}});
     let path = "services/c-peer".to_owned();
-    stage
-        .server
-        .world
-        .lock()
-        .objects
-        .insert(path, service.clone());
+    stage.server.world.lock().objects.insert(path, service.clone());
     stage.settle().await;
     assert_eq!(stage.get("services/c-peer"), service);
     assert_eq!(stage.paths("statefulsets"), Vec::<String>::new());
@@ -448,10 +435,7 @@ async fn a_certificate_of_somebody_else_is_not_replaced() {
     stage.settle().await;
     assert_eq!(stage.get("secrets/c-server-tls"), secret);
     let status = stage.get("metastoreclusters/c")["status"].to_string();
-    assert!(
-        status.contains("c-server-tls was not made by the operator"),
-        "{status}"
-    );
+    assert!(status.contains("c-server-tls was not made by the operator"), "{status}");
 }
 
 #[tokio::test]
@@ -612,10 +596,7 @@ async fn backups_are_made_and_restored_while_a_bad_spec_stands() {
     stage.server.weather.lock().grudge = Some(("PATCH", "/jobs/", 403));
     backup_pass(&backup, &stage.context).await.unwrap();
     let waits = &stage.get("metastorebackups/b")["status"]["conditions"][0];
-    assert_eq!(
-        [&waits["reason"], &waits["message"]],
-        ["JobWaits", "refused with 403"]
-    );
+    assert_eq!([&waits["reason"], &waits["message"]], ["JobWaits", "refused with 403"]);
     stage.server.weather.lock().grudge = None;
     backup_pass(&backup, &stage.context).await.unwrap();
     let container = &stage.get("jobs/b-backup")["spec"]["template"]["spec"]["containers"][0];
@@ -642,10 +623,7 @@ async fn a_restore_keeps_the_members_until_there_is_room_for_its_volume() {
     stage.settle().await;
     assert_eq!(stage.paths("statefulsets"), members);
     let status = stage.get("metastoreclusters/c")["status"].to_string();
-    assert!(
-        status.contains("a new volume beside the old ones: refused with 403"),
-        "{status}"
-    );
+    assert!(status.contains("a new volume beside the old ones: refused with 403"), "{status}");
     stage.server.weather.lock().grudge = None;
     unfold(&stage, "the quota is raised", |_| {}, is_restored).await;
 }
@@ -686,10 +664,9 @@ async fn a_backup_stays_until_the_new_cluster_has_started_from_it() {
     };
     {
         let mut world = stage.server.world.lock();
-        for (name, finished_at) in [
-            ("old", "2026-01-01T03:00:00Z"),
-            ("new", "2026-01-02T03:00:00Z"),
-        ] {
+        for (name, finished_at) in
+            [("old", "2026-01-01T03:00:00Z"), ("new", "2026-01-02T03:00:00Z")]
+        {
             let path = format!("metastorebackups/{name}");
             world.objects.insert(path, backup(name, finished_at));
         }
@@ -837,9 +814,7 @@ async fn two_installations_do_not_roll_members_back_and_forth() {
     stage.server.changes.lock().clear();
     for _ in 0..10 {
         let object = stage.get("metastoreclusters/c");
-        pass(&serde_json::from_value(object).unwrap(), &other)
-            .await
-            .unwrap();
+        pass(&serde_json::from_value(object).unwrap(), &other).await.unwrap();
         stage.pass().await;
     }
     let after: Vec<_> = sets.iter().map(|set| stage.get(set)).collect();

@@ -25,20 +25,12 @@ impl Scene {
         client.enable_auth("a", "b").await.unwrap();
         let token = client.log_in("root", "a").await.unwrap();
         let stage = Stage::set(Server::default()).await;
-        let file = concat!(
-            env!("CARGO_MANIFEST_DIR"),
-            "/../examples/kubernetes/user.yaml"
-        );
+        let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/kubernetes/user.yaml");
         let example = std::fs::read_to_string(file).unwrap();
         let mut user: Value = serde_saphyr::from_str(&example).unwrap();
         user["metadata"]["namespace"] = json!("n");
         user["metadata"]["uid"] = json!("1");
-        stage
-            .server
-            .world
-            .lock()
-            .objects
-            .insert(USER.to_owned(), user);
+        stage.server.world.lock().objects.insert(USER.to_owned(), user);
         Self {
             administrator: client.with_token(token.clone()),
             token: token.unwrap(),
@@ -51,9 +43,7 @@ impl Scene {
     async fn follow(&self) {
         let now = Timestamp::now();
         let cluster = ("n", "secure", "7");
-        follow_users(&self.stage.context, cluster, &self.administrator, now)
-            .await
-            .unwrap();
+        follow_users(&self.stage.context, cluster, &self.administrator, now).await.unwrap();
     }
 
     fn change(&self, path: &str, change: impl FnOnce(&mut Value)) {
@@ -77,19 +67,13 @@ impl Scene {
     }
 
     async fn may_put(&self, token: &str, key: &'static str) -> bool {
-        let put = pb::PutRequest {
-            key: key.into(),
-            ..pb::PutRequest::default()
-        };
+        let put = pb::PutRequest { key: key.into(), ..pb::PutRequest::default() };
         let put = self.member.client().kv.put(with(token, put)).await;
         put.is_ok()
     }
 
     async fn may_read(&self, token: &str, key: &'static str) -> bool {
-        let range = pb::RangeRequest {
-            key: key.into(),
-            ..pb::RangeRequest::default()
-        };
+        let range = pb::RangeRequest { key: key.into(), ..pb::RangeRequest::default() };
         let range = self.member.client().kv.range(with(token, range)).await;
         range.is_ok()
     }
@@ -154,11 +138,7 @@ async fn a_user_is_as_its_object_says_until_the_object_is_gone() {
     assert_eq!(scene.log_in("another").await, None);
     let revision = scene.auth_revision().await;
     scene.follow().await;
-    assert_eq!(
-        scene.auth_revision().await,
-        revision,
-        "its role is gone, too"
-    );
+    assert_eq!(scene.auth_revision().await, revision, "its role is gone, too");
 }
 
 #[tokio::test]

@@ -36,10 +36,7 @@ pub(super) struct Weather {
 
 impl Weather {
     pub(super) fn bad(seed: u64) -> Self {
-        Self {
-            random: Some(StdRng::seed_from_u64(seed)),
-            ..Self::default()
-        }
+        Self { random: Some(StdRng::seed_from_u64(seed)), ..Self::default() }
     }
 
     pub(super) fn is_bad(&self) -> bool {
@@ -74,9 +71,7 @@ impl Weather {
             Some(Fault::Cut)
         } else if is_in(LOST_ANSWERS) {
             let codes = [0, 500, 504];
-            Some(Fault::Afterwards(
-                codes[random.random_range(0..codes.len())],
-            ))
+            Some(Fault::Afterwards(codes[random.random_range(0..codes.len())]))
         } else if is_in(HANGS) {
             Some(Fault::Hangs)
         } else {

@@ -132,9 +132,7 @@ impl Services {
         let keyspace = self.keyspace();
         let limits = Arc::clone(keyspace.client_limits.as_ref()?);
         if keyspace.auth().is_enabled()
-            && let Some(user) = keyspace
-                .auth()
-                .known_user(&credentials(headers, extensions))
+            && let Some(user) = keyspace.auth().known_user(&credentials(headers, extensions))
         {
             return Some((limits, ClientKey::User(user)));
         }
@@ -188,9 +186,8 @@ impl Call {
     ) -> Result<(Self, Q), Box<Response<ResponseBody>>> {
         let refuse = |status: Status| Box::new(call::failure(status));
         let (parts, body) = request.into_parts();
-        let message = call::read_message(body, services.options().receive_bytes_max)
-            .await
-            .map_err(refuse)?;
+        let message =
+            call::read_message(body, services.options().receive_bytes_max).await.map_err(refuse)?;
         let mut extensions = parts.extensions;
         let reservation = match clients {
             AllowedClients::InnerCalls => {
@@ -344,13 +341,7 @@ impl StreamCall {
         let requires_leader = services.check(&headers, serves_as_learner, CallType::BidiStream)?;
         let credentials = credentials(&headers, &extensions);
         services.check_client(clients, &credentials).await?;
-        Ok(Self {
-            services,
-            credentials,
-            headers,
-            extensions,
-            requires_leader,
-        })
+        Ok(Self { services, credentials, headers, extensions, requires_leader })
     }
 
     /// The member that was called.

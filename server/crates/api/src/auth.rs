@@ -66,11 +66,7 @@ async fn read(
 
 pub async fn status(call: &Call, _: AuthStatusRequest) -> Result<AuthStatusResponse, Status> {
     let (state, header) = read(call, RequestKind::AuthStatus, |_, _| Ok(())).await?;
-    Ok(AuthStatusResponse {
-        header,
-        enabled: state.enabled,
-        auth_revision: state.revision,
-    })
+    Ok(AuthStatusResponse { header, enabled: state.enabled, auth_revision: state.revision })
 }
 
 pub async fn authenticate(
@@ -78,29 +74,16 @@ pub async fn authenticate(
     AuthenticateRequest { name, password }: AuthenticateRequest,
 ) -> Result<AuthenticateResponse, Status> {
     let (token, revision) = call.keyspace().authenticate(&name, &password).await?;
-    Ok(AuthenticateResponse {
-        header: Some(call.keyspace().header_at(revision)),
-        token,
-    })
+    Ok(AuthenticateResponse { header: Some(call.keyspace().header_at(revision)), token })
 }
 
 pub async fn user_add(
     call: &Call,
     request: AuthUserAddRequest,
 ) -> Result<AuthUserAddResponse, Status> {
-    let AuthUserAddRequest {
-        name,
-        password,
-        options,
-        ..
-    } = request;
-    let added = call
-        .keyspace()
-        .add_user(name, password, options, &call.credentials)
-        .await?;
-    Ok(AuthUserAddResponse {
-        header: Some(call.keyspace().header_at(added.revision)),
-    })
+    let AuthUserAddRequest { name, password, options, .. } = request;
+    let added = call.keyspace().add_user(name, password, options, &call.credentials).await?;
+    Ok(AuthUserAddResponse { header: Some(call.keyspace().header_at(added.revision)) })
 }
 
 pub async fn user_get(
@@ -112,10 +95,7 @@ pub async fn user_get(
     })
     .await?;
     let user = state.user(&name).ok_or(EtcdError::UserNotFound)?;
-    Ok(AuthUserGetResponse {
-        header,
-        roles: user.record.roles.clone(),
-    })
+    Ok(AuthUserGetResponse { header, roles: user.record.roles.clone() })
 }
 
 pub async fn user_list(
@@ -123,10 +103,7 @@ pub async fn user_list(
     _: AuthUserListRequest,
 ) -> Result<AuthUserListResponse, Status> {
     let (state, header) = read(call, RequestKind::AuthUserList, AuthState::check_admin).await?;
-    Ok(AuthUserListResponse {
-        header,
-        users: state.user_names().map(str::to_owned).collect(),
-    })
+    Ok(AuthUserListResponse { header, users: state.user_names().map(str::to_owned).collect() })
 }
 
 pub async fn user_change_password(
@@ -142,9 +119,7 @@ pub async fn user_change_password(
             &call.credentials,
         )
         .await?;
-    Ok(AuthUserChangePasswordResponse {
-        header: Some(call.keyspace().header_at(changed.revision)),
-    })
+    Ok(AuthUserChangePasswordResponse { header: Some(call.keyspace().header_at(changed.revision)) })
 }
 
 pub async fn role_get(
@@ -155,9 +130,7 @@ pub async fn role_get(
         state.check_role_get(identity, &role)
     })
     .await?;
-    let perm = state
-        .shown_permissions(&role)
-        .ok_or(EtcdError::RoleNotFound)?;
+    let perm = state.shown_permissions(&role).ok_or(EtcdError::RoleNotFound)?;
     Ok(AuthRoleGetResponse { header, perm })
 }
 
@@ -166,8 +139,5 @@ pub async fn role_list(
     _: AuthRoleListRequest,
 ) -> Result<AuthRoleListResponse, Status> {
     let (state, header) = read(call, RequestKind::AuthRoleList, AuthState::check_admin).await?;
-    Ok(AuthRoleListResponse {
-        header,
-        roles: state.role_names().map(str::to_owned).collect(),
-    })
+    Ok(AuthRoleListResponse { header, roles: state.role_names().map(str::to_owned).collect() })
 }

@@ -33,10 +33,8 @@ fn to_members(records: Vec<MemberRecord>) -> Vec<Member> {
 pub async fn add(call: &Call, request: MemberAddRequest) -> Result<MemberAddResponse, Status> {
     parse_peer_urls(&request.peer_ur_ls)?;
     call.keyspace().check_admin(&call.credentials).await?;
-    let (member, members) = call
-        .member()
-        .add_member(&request.peer_ur_ls, request.is_learner)
-        .await?;
+    let (member, members) =
+        call.member().add_member(&request.peer_ur_ls, request.is_learner).await?;
     Ok(MemberAddResponse {
         header: header(call),
         member: Some(to_member(member)),
@@ -49,10 +47,7 @@ pub async fn remove(
     MemberRemoveRequest { id }: MemberRemoveRequest,
 ) -> Result<MemberRemoveResponse, Status> {
     let members = call.member().remove_member(id).await?;
-    Ok(MemberRemoveResponse {
-        header: header(call),
-        members: to_members(members),
-    })
+    Ok(MemberRemoveResponse { header: header(call), members: to_members(members) })
 }
 
 pub async fn update(
@@ -60,10 +55,7 @@ pub async fn update(
     MemberUpdateRequest { id, peer_ur_ls }: MemberUpdateRequest,
 ) -> Result<MemberUpdateResponse, Status> {
     let members = call.member().update_member(id, peer_ur_ls).await?;
-    Ok(MemberUpdateResponse {
-        header: header(call),
-        members: to_members(members),
-    })
+    Ok(MemberUpdateResponse { header: header(call), members: to_members(members) })
 }
 
 pub async fn list(
@@ -85,8 +77,5 @@ pub async fn promote(
     MemberPromoteRequest { id }: MemberPromoteRequest,
 ) -> Result<MemberPromoteResponse, Status> {
     let members = call.member().promote_member(id).await?;
-    Ok(MemberPromoteResponse {
-        header: header(call),
-        members: to_members(members),
-    })
+    Ok(MemberPromoteResponse { header: header(call), members: to_members(members) })
 }

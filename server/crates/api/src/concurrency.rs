@@ -58,9 +58,7 @@ pub fn client_status(status: Status) -> Status {
 impl Session {
     /// Calls in the name of the client that sent these headers and extensions.
     pub fn new(services: &Services, headers: &HeaderMap, extensions: &Extensions) -> Self {
-        Self {
-            caller: Caller::on_behalf_of(services.clone(), headers, extensions),
-        }
+        Self { caller: Caller::on_behalf_of(services.clone(), headers, extensions) }
     }
 
     /// The lease of a waiter: the caller's own, or a new one, which is not renewed.
@@ -71,15 +69,9 @@ impl Session {
         if lease != 0 {
             return Ok(lease);
         }
-        let request = LeaseGrantRequest {
-            ttl: SESSION_TTL_SECONDS,
-            id: 0,
-        };
-        let granted: LeaseGrantResponse = self
-            .caller
-            .unary(rpc::LEASE_GRANT.path(), &request)
-            .await
-            .map_err(client_status)?;
+        let request = LeaseGrantRequest { ttl: SESSION_TTL_SECONDS, id: 0 };
+        let granted: LeaseGrantResponse =
+            self.caller.unary(rpc::LEASE_GRANT.path(), &request).await.map_err(client_status)?;
         Ok(granted.id)
     }
 
@@ -88,10 +80,7 @@ impl Session {
     /// # Errors
     /// As Range.
     pub async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Status> {
-        self.caller
-            .unary(rpc::RANGE.path(), &request)
-            .await
-            .map_err(client_status)
+        self.caller.unary(rpc::RANGE.path(), &request).await.map_err(client_status)
     }
 
     /// Txn.
@@ -99,10 +88,7 @@ impl Session {
     /// # Errors
     /// As Txn.
     pub async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Status> {
-        self.caller
-            .unary(rpc::TXN.path(), &request)
-            .await
-            .map_err(client_status)
+        self.caller.unary(rpc::TXN.path(), &request).await.map_err(client_status)
     }
 
     /// Deletes one key.
@@ -110,14 +96,8 @@ impl Session {
     /// # Errors
     /// As DeleteRange.
     pub async fn delete(&self, key: Bytes) -> Result<DeleteRangeResponse, Status> {
-        let request = DeleteRangeRequest {
-            key,
-            ..Default::default()
-        };
-        self.caller
-            .unary(rpc::DELETE_RANGE.path(), &request)
-            .await
-            .map_err(client_status)
+        let request = DeleteRangeRequest { key, ..Default::default() };
+        self.caller.unary(rpc::DELETE_RANGE.path(), &request).await.map_err(client_status)
     }
 
     /// Waits until no key below `prefix` is older than `created_max`.
@@ -154,9 +134,7 @@ impl Session {
             ..Default::default()
         });
         let answers = self.caller.call(rpc::WATCH.path(), one_message(&request));
-        Watch {
-            answers: answers.await,
-        }
+        Watch { answers: answers.await }
     }
 }
 
@@ -194,8 +172,7 @@ impl Watch {
 /// # Errors
 /// When the store holds bytes that are none, which its checksums exclude.
 pub fn decode(pair: &EncodedKeyValue) -> Result<KeyValue, Status> {
-    pair.decode()
-        .map_err(|error| Status::internal(error.to_string()))
+    pair.decode().map_err(|error| Status::internal(error.to_string()))
 }
 
 /// The name with the separator that ends it.
@@ -206,13 +183,7 @@ pub fn prefix_of(name: &[u8]) -> Bytes {
 /// A waiter's key: the prefix and its lease, in Go's `%x`.
 pub fn waiter_key(prefix: &[u8], lease: i64) -> Bytes {
     let sign = if lease < 0 { "-" } else { "" };
-    Bytes::from(
-        [
-            prefix,
-            format!("{sign}{:x}", lease.unsigned_abs()).as_bytes(),
-        ]
-        .concat(),
-    )
+    Bytes::from([prefix, format!("{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat())
 }
 
 /// Reads the key below `prefix` that was created first (ascending) or last.
@@ -240,17 +211,12 @@ pub fn created_at(key: &Bytes, revision: i64) -> Compare {
 
 /// An operation that reads.
 pub fn get(request: RangeRequest) -> RequestOp {
-    RequestOp {
-        request: Some(request_op::Request::RequestRange(request)),
-    }
+    RequestOp { request: Some(request_op::Request::RequestRange(request)) }
 }
 
 /// An operation that reads one key.
 pub fn get_key(key: &Bytes) -> RequestOp {
-    get(RangeRequest {
-        key: key.clone(),
-        ..Default::default()
-    })
+    get(RangeRequest { key: key.clone(), ..Default::default() })
 }
 
 /// An operation that writes a key of this lease.
@@ -268,12 +234,10 @@ pub fn put(key: &Bytes, value: Bytes, lease: i64) -> RequestOp {
 /// An operation that deletes one key.
 pub fn delete(key: &Bytes) -> RequestOp {
     RequestOp {
-        request: Some(request_op::Request::RequestDeleteRange(
-            DeleteRangeRequest {
-                key: key.clone(),
-                ..Default::default()
-            },
-        )),
+        request: Some(request_op::Request::RequestDeleteRange(DeleteRangeRequest {
+            key: key.clone(),
+            ..Default::default()
+        })),
     }
 }
 
@@ -282,11 +246,7 @@ pub fn delete(key: &Bytes) -> RequestOp {
 /// # Errors
 /// As [`decode`].
 pub fn found(response: &TxnResponse, position: usize) -> Result<Option<KeyValue>, Status> {
-    match response
-        .responses
-        .get(position)
-        .and_then(|op| op.response.as_ref())
-    {
+    match response.responses.get(position).and_then(|op| op.response.as_ref()) {
         Some(response_op::Response::ResponseRange(range)) => {
             range.kvs.first().map(decode).transpose()
         }
@@ -306,10 +266,7 @@ pub struct Withdrawal {
 impl Withdrawal {
     /// Runs `request` unless [`Withdrawal::disarm`] is called.
     pub fn armed(session: &Session, request: TxnRequest) -> Self {
-        Self {
-            session: session.clone(),
-            request: Some(request),
-        }
+        Self { session: session.clone(), request: Some(request) }
     }
 
     /// The wait is over and the key is wanted.

@@ -38,11 +38,7 @@ impl EarlyProgress {
 
     /// The watches of one stream from `remote`, none so far.
     pub fn stream(&self, remote: SocketAddr, stream: StreamControl) -> WatchedStream {
-        WatchedStream {
-            clients: self.clone(),
-            remote,
-            stream,
-        }
+        WatchedStream { clients: self.clone(), remote, stream }
     }
 }
 
@@ -64,10 +60,7 @@ impl WatchedStream {
         // A client may watch the same again and again on one stream.
         let is_known = |one: &Watched| one.key == *key && one.stream.is(&self.stream);
         if watches.len() < WATCHES_MAX && !watches.iter().any(is_known) {
-            watches.push(Watched {
-                key: key.clone(),
-                stream: self.stream.clone(),
-            });
+            watches.push(Watched { key: key.clone(), stream: self.stream.clone() });
         }
     }
 }

@@ -83,12 +83,7 @@ async fn stand(session: &Session, request: CampaignRequest) -> Result<CampaignRe
     waited?;
     Ok(CampaignResponse {
         header: stood.header,
-        leader: Some(LeaderKey {
-            name: request.name,
-            key,
-            rev: created,
-            lease,
-        }),
+        leader: Some(LeaderKey { name: request.name, key, rev: created, lease }),
     })
 }
 
@@ -127,21 +122,14 @@ async fn first_put(
     seen: Option<&ResponseHeader>,
 ) -> Option<(Option<ResponseHeader>, EncodedKeyValue)> {
     let revision = seen.map_or(0, |header| header.revision);
-    let mut watch = session
-        .watch(prefix.clone(), prefix_end(prefix), revision)
-        .await;
+    let mut watch = session.watch(prefix.clone(), prefix_end(prefix), revision).await;
     loop {
         let response = watch.next().await.ok()??;
         // A deletion makes the observer look again, as etcd's does.
-        let put = response
-            .events
-            .into_iter()
-            .find(|event| event.r#type == EventType::Put as i32);
+        let put = response.events.into_iter().find(|event| event.r#type == EventType::Put as i32);
         if let Some(pair) = put.and_then(|event| event.kv) {
             let revision = concurrency::decode(&pair).ok()?.mod_revision;
-            let header = response
-                .header
-                .map(|header| ResponseHeader { revision, ..header });
+            let header = response.header.map(|header| ResponseHeader { revision, ..header });
             return Some((header, pair));
         }
     }
@@ -172,19 +160,14 @@ pub async fn leader(call: &Call, request: LeaderRequest) -> Result<LeaderRespons
         .into_iter()
         .next()
         .ok_or_else(|| concurrency::plain_error("election: no leader"))?;
-    Ok(LeaderResponse {
-        header: found.header,
-        kv: Some(kv),
-    })
+    Ok(LeaderResponse { header: found.header, kv: Some(kv) })
 }
 
 pub async fn resign(call: &Call, request: ResignRequest) -> Result<ResignResponse, Status> {
     let leader = request.leader.ok_or_else(missing_leader_key)?;
     let resignation = resignation(&leader.key, leader.rev);
     let resigned = session(call).txn(resignation).await?;
-    Ok(ResignResponse {
-        header: resigned.header,
-    })
+    Ok(ResignResponse { header: resigned.header })
 }
 
 pub async fn observe(

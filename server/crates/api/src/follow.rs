@@ -101,10 +101,7 @@ pub async fn give_back(call: &Call, request: GiveBackRequest) -> Result<GiveBack
 }
 
 fn follower(call: &Call) -> Result<Arc<Follower>, Status> {
-    call.services()
-        .follower()
-        .cloned()
-        .ok_or_else(|| Status::failed_precondition(NO_SOURCE))
+    call.services().follower().cloned().ok_or_else(|| Status::failed_precondition(NO_SOURCE))
 }
 
 fn pause_max(milliseconds: u64) -> Duration {

@@ -25,9 +25,7 @@ pub struct HealthListResponse {
 }
 
 fn answer(status: ServingStatus) -> HealthCheckResponse {
-    HealthCheckResponse {
-        status: status as i32,
-    }
+    HealthCheckResponse { status: status as i32 }
 }
 
 pub async fn check(_: &Call, request: HealthCheckRequest) -> Result<HealthCheckResponse, Status> {

@@ -292,12 +292,8 @@ pub async fn compact(
 ) -> Result<CompactionResponse, Status> {
     let keyspace = call.keyspace();
     let CompactionRequest { revision, physical } = request;
-    let attributes = || {
-        vec![
-            KeyValue::new("is_physical", physical),
-            KeyValue::new("rev", revision),
-        ]
-    };
+    let attributes =
+        || vec![KeyValue::new("is_physical", physical), KeyValue::new("rev", revision)];
     let proposal = keyspace.propose(request, &call.credentials);
     let mut response = traces::in_span("compact", attributes, proposal).await?;
     if physical {
@@ -349,22 +345,16 @@ fn txn_attributes(request: &TxnRequest) -> Vec<KeyValue> {
     use request_op::Request;
     let compared = request.compare.iter().map(|compare| &compare.key);
     let first_key = compared.into_iter().find(|key| !key.is_empty());
-    let first = request
-        .success
-        .iter()
-        .find_map(|op| match op.request.as_ref()? {
-            Request::RequestPut(put) => Some((&put.key, "put")),
-            Request::RequestRange(range) => Some((&range.key, "range")),
-            Request::RequestDeleteRange(delete) => Some((&delete.key, "delete_range")),
-            Request::RequestTxn(_) => None,
-        });
-    let first_lease = request
-        .success
-        .iter()
-        .find_map(|op| match op.request.as_ref()? {
-            Request::RequestPut(put) => Some(put.lease),
-            _ => None,
-        });
+    let first = request.success.iter().find_map(|op| match op.request.as_ref()? {
+        Request::RequestPut(put) => Some((&put.key, "put")),
+        Request::RequestRange(range) => Some((&range.key, "range")),
+        Request::RequestDeleteRange(delete) => Some((&delete.key, "delete_range")),
+        Request::RequestTxn(_) => None,
+    });
+    let first_lease = request.success.iter().find_map(|op| match op.request.as_ref()? {
+        Request::RequestPut(put) => Some(put.lease),
+        _ => None,
+    });
     let count = |length: usize| i64::try_from(length).unwrap_or(i64::MAX);
     let (key, kind) = first.map_or((String::new(), ""), |(key, kind)| (traces::text(key), kind));
     vec![
@@ -435,11 +425,7 @@ fn unchanged_to_the_end(
 /// Keys of the first chunk. A negative limit is none to etcd, and it takes the smaller one of its own and
 /// the client's: everything comes in one chunk.
 fn first_chunk_keys(request: &RangeRequest) -> usize {
-    if request.limit < 0 {
-        usize::MAX
-    } else {
-        FIRST_CHUNK_KEYS
-    }
+    if request.limit < 0 { usize::MAX } else { FIRST_CHUNK_KEYS }
 }
 
 /// The chunks of a RangeStream: one revision for all, header, `more` and `count` on the last only.

@@ -52,10 +52,7 @@ pub async fn revoke(
     call: &Call,
     LeaseRevokeRequest { id }: LeaseRevokeRequest,
 ) -> Result<LeaseRevokeResponse, Status> {
-    let command = LeaseRevokeCommand {
-        id,
-        expired_in_term: 0,
-    };
+    let command = LeaseRevokeCommand { id, expired_in_term: 0 };
     let attributes = || vec![KeyValue::new("id", id)];
     let proposal = call.keyspace().propose(command, &call.credentials);
     let mut response = traces::in_span("lease_revoke", attributes, proposal).await?;
@@ -71,9 +68,7 @@ pub async fn time_to_live(
     let mut response = keyspace.lease_time_to_live(&request).await?;
     if request.keys {
         // They may have been attached a moment ago, so those are checked that the client would see.
-        keyspace
-            .check_leases_read(&[request.id], &response, &call.credentials)
-            .await?;
+        keyspace.check_leases_read(&[request.id], &response, &call.credentials).await?;
     }
     keyspace.complete_header(&mut response.header);
     Ok(response)
@@ -82,9 +77,7 @@ pub async fn time_to_live(
 pub async fn leases(call: &Call, _: LeaseLeasesRequest) -> Result<LeaseLeasesResponse, Status> {
     let keyspace = call.keyspace();
     let leases = keyspace.state.leases.by_expiry();
-    keyspace
-        .check_leases_read(&leases, &*keyspace.reader(), &call.credentials)
-        .await?;
+    keyspace.check_leases_read(&leases, &*keyspace.reader(), &call.credentials).await?;
     Ok(LeaseLeasesResponse {
         header: Some(keyspace.header()),
         leases: leases.into_iter().map(|id| LeaseStatus { id }).collect(),
@@ -102,19 +95,16 @@ pub async fn keep_alive(
         Err(error) => return call::failure(error.into()),
     };
     let bytes_max = services.options().receive_bytes_max;
-    let service = service_fn(
-        move |request: tonic::Request<Streaming<LeaseKeepAliveRequest>>| {
-            let services = services.clone();
-            async move {
-                let (metadata, extensions, requests) = request.into_parts();
-                let headers = metadata.into_headers();
-                let call =
-                    StreamCall::begin(services, headers, extensions, false, AllowedClients::All)
-                        .await?;
-                Ok::<_, Status>(tonic::Response::new(renewals(call, requests)))
-            }
-        },
-    );
+    let service = service_fn(move |request: tonic::Request<Streaming<LeaseKeepAliveRequest>>| {
+        let services = services.clone();
+        async move {
+            let (metadata, extensions, requests) = request.into_parts();
+            let headers = metadata.into_headers();
+            let call = StreamCall::begin(services, headers, extensions, false, AllowedClients::All)
+                .await?;
+            Ok::<_, Status>(tonic::Response::new(renewals(call, requests)))
+        }
+    });
     let response = counters::observe(&rpc::LEASE_KEEP_ALIVE, request, |request| async move {
         Grpc::new(SmallBufferCodec::default())
             .apply_max_message_size_config(Some(bytes_max), None)
@@ -167,13 +157,6 @@ async fn renew(
     // The header is taken before the renewal: its revision must not be later than a revision at
     // which the lease might already be gone.
     let header = call.keyspace().header();
-    let ttl = call
-        .keyspace()
-        .renew_lease(request.id, &call.credentials)
-        .await?;
-    Ok(LeaseKeepAliveResponse {
-        header: Some(header),
-        id: request.id,
-        ttl,
-    })
+    let ttl = call.keyspace().renew_lease(request.id, &call.credentials).await?;
+    Ok(LeaseKeepAliveResponse { header: Some(header), id: request.id, ttl })
 }

@@ -13,10 +13,7 @@ async fn acquire(session: &Session, name: &[u8], lease: i64) -> Result<LockRespo
     let lease = session.lease(lease).await?;
     let prefix = concurrency::prefix_of(name);
     let key = concurrency::waiter_key(&prefix, lease);
-    let owner = concurrency::get(concurrency::edge_of(
-        &prefix,
-        range_request::SortOrder::Ascend,
-    ));
+    let owner = concurrency::get(concurrency::edge_of(&prefix, range_request::SortOrder::Ascend));
     let queued = session
         .txn(TxnRequest {
             compare: vec![concurrency::created_at(&key, 0)],
@@ -31,11 +28,8 @@ async fn acquire(session: &Session, name: &[u8], lease: i64) -> Result<LockRespo
         concurrency::found(&queued, 0)?.map_or(0, |own| own.create_revision)
     };
     let owns = concurrency::found(&queued, 1)?.is_none_or(|owner| owner.create_revision == created);
-    let header = if owns {
-        queued.header
-    } else {
-        wait_for_turn(session, &prefix, &key, created).await?
-    };
+    let header =
+        if owns { queued.header } else { wait_for_turn(session, &prefix, &key, created).await? };
     Ok(LockResponse { header, key })
 }
 
@@ -47,20 +41,12 @@ async fn wait_for_turn(
 ) -> Result<Option<ResponseHeader>, Status> {
     let withdrawal = Withdrawal::armed(
         session,
-        TxnRequest {
-            success: vec![concurrency::delete(key)],
-            ..Default::default()
-        },
+        TxnRequest { success: vec![concurrency::delete(key)], ..Default::default() },
     );
     let waited = async {
         session.wait_for_older(prefix, created - 1).await?;
         // The lease may have ended during the wait, and the key with it.
-        session
-            .range(RangeRequest {
-                key: key.clone(),
-                ..Default::default()
-            })
-            .await
+        session.range(RangeRequest { key: key.clone(), ..Default::default() }).await
     };
     match waited.await {
         Ok(own) => {
@@ -85,7 +71,5 @@ pub async fn lock(call: &Call, request: LockRequest) -> Result<LockResponse, Sta
 pub async fn unlock(call: &Call, request: UnlockRequest) -> Result<UnlockResponse, Status> {
     let session = Session::new(call.services(), &call.headers, &call.extensions);
     let deleted = session.delete(request.key).await?;
-    Ok(UnlockResponse {
-        header: deleted.header,
-    })
+    Ok(UnlockResponse { header: deleted.header })
 }

@@ -46,10 +46,7 @@ pub async fn alarm(call: &Call, request: AlarmRequest) -> Result<AlarmResponse, 
             event(Level::Info, format!("Alarm {name} of {member:x} disarmed"));
         }
     }
-    Ok(AlarmResponse {
-        header: Some(keyspace.header()),
-        alarms,
-    })
+    Ok(AlarmResponse { header: Some(keyspace.header()), alarms })
 }
 
 pub async fn status(call: &Call, request: StatusRequest) -> Result<StatusResponse, Status> {
@@ -77,10 +74,7 @@ pub async fn hash(call: &Call, _: HashRequest) -> Result<HashResponse, Status> {
     let started = Instant::now();
     let (hash, revision) = blocking(move || Ok((reader.hash()?, reader.revision()))).await?;
     METRICS.hash.observe(started.elapsed().as_secs_f64());
-    Ok(HashResponse {
-        header: Some(call.keyspace().header_at(revision)),
-        hash,
-    })
+    Ok(HashResponse { header: Some(call.keyspace().header_at(revision)), hash })
 }
 
 pub async fn hash_kv(
@@ -98,9 +92,7 @@ pub async fn hash_kv(
     }
     let started = Instant::now();
     let hash = keyspace.hash_kv(revision).await?;
-    METRICS
-        .hash_revision
-        .observe(started.elapsed().as_secs_f64());
+    METRICS.hash_revision.observe(started.elapsed().as_secs_f64());
     Ok(keyspace.hash_response(&hash))
 }
 
@@ -109,16 +101,9 @@ pub async fn snapshot(
     _: SnapshotRequest,
 ) -> Result<BoxStream<'static, Result<SnapshotResponse, Status>>, Status> {
     let id = call.member().replication.member_id;
-    event(
-        Level::Info,
-        format!("A client downloads a snapshot from {id:x}"),
-    );
+    event(Level::Info, format!("A client downloads a snapshot from {id:x}"));
     let engine = call.keyspace().reader().engine();
-    let version = call
-        .member()
-        .directory
-        .current()
-        .storage_version_of_copies();
+    let version = call.member().directory.current().storage_version_of_copies();
     Ok(messages_of(engine, version).boxed())
 }
 

@@ -75,9 +75,7 @@ impl Sender {
             blob,
             version: self.storage_version.clone(),
         };
-        self.messages
-            .blocking_send(Ok(message))
-            .map_err(|_| io::ErrorKind::BrokenPipe.into())
+        self.messages.blocking_send(Ok(message)).map_err(|_| io::ErrorKind::BrokenPipe.into())
     }
 
     fn send_chunk(&mut self) -> io::Result<()> {
@@ -114,9 +112,7 @@ impl Sender {
     fn fail(self, reason: &str) {
         tracing::warn!(error = reason, "failed to export the database");
         // A client that is gone needs no reason.
-        let _ = self
-            .messages
-            .blocking_send(Err(Status::unknown(reason.to_owned())));
+        let _ = self.messages.blocking_send(Err(Status::unknown(reason.to_owned())));
     }
 }
 

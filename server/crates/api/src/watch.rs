@@ -57,13 +57,8 @@ pub async fn serve(
     };
     let mut counted = CountedCall::start(&rpc::WATCH, &parts.headers);
     let bytes_max = services.options().receive_bytes_max;
-    let begun = StreamCall::begin(
-        services,
-        parts.headers,
-        parts.extensions,
-        false,
-        AllowedClients::All,
-    );
+    let begun =
+        StreamCall::begin(services, parts.headers, parts.extensions, false, AllowedClients::All);
     let call = match begun.await {
         Ok(call) => call,
         Err(error) => {
@@ -309,9 +304,7 @@ fn observe_frame(took: Duration, events: usize) {
     }
     METRICS.watch_events.inc_by(events as u64);
     METRICS.watch_frame.observe(seconds);
-    METRICS
-        .watch_frame_per_event
-        .observe(seconds / events as f64);
+    METRICS.watch_frame_per_event.observe(seconds / events as f64);
 }
 
 /// The reason of a refused watch: what Go prints of the status.

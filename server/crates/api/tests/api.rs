@@ -25,9 +25,7 @@ fn read(headers: &[(&'static str, &'static str)], common_name: Option<&str>) -> 
     }
     let mut extensions = Extensions::new();
     if let Some(name) = common_name {
-        extensions.insert(PeerCertificate {
-            common_name: Some(name.into()),
-        });
+        extensions.insert(PeerCertificate { common_name: Some(name.into()) });
     }
     match credentials(&map, &extensions) {
         Credentials::None => "nothing".to_owned(),
@@ -109,37 +107,21 @@ fn mutated_messages_are_requests_or_none() {
         prev_kv: true,
         ..PutRequest::default()
     };
-    let delete = DeleteRangeRequest {
-        key: key(),
-        range_end: key(),
-        prev_kv: true,
-    };
-    let op = |request| RequestOp {
-        request: Some(request),
-    };
+    let delete = DeleteRangeRequest { key: key(), range_end: key(), prev_kv: true };
+    let op = |request| RequestOp { request: Some(request) };
     let mut txn = TxnRequest {
-        compare: vec![Compare {
-            key: key(),
-            ..Compare::default()
-        }],
+        compare: vec![Compare { key: key(), ..Compare::default() }],
         success: vec![op(request_op::Request::RequestPut(put.clone()))],
         failure: vec![op(request_op::Request::RequestDeleteRange(delete.clone()))],
     };
     for _ in 0..3 {
         txn = TxnRequest {
-            success: vec![
-                op(request_op::Request::RequestTxn(txn)),
-                RequestOp::default(),
-            ],
+            success: vec![op(request_op::Request::RequestTxn(txn)), RequestOp::default()],
             ..TxnRequest::default()
         };
     }
-    let corpus = [
-        range.encode_to_vec(),
-        put.encode_to_vec(),
-        delete.encode_to_vec(),
-        txn.encode_to_vec(),
-    ];
+    let corpus =
+        [range.encode_to_vec(), put.encode_to_vec(), delete.encode_to_vec(), txn.encode_to_vec()];
     let corpus: Vec<&[u8]> = corpus.iter().map(Vec::as_slice).collect();
     let words: [&[u8]; 8] = [
         b"\x0a\x00",

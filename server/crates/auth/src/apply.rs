@@ -46,13 +46,11 @@ pub enum TokenChange {
 
 impl Change {
     fn put_user(&mut self, name: &str, user: &authpb::User) {
-        self.rows
-            .push((user_row(name), Some(user.encode_to_vec().into())));
+        self.rows.push((user_row(name), Some(user.encode_to_vec().into())));
     }
 
     fn put_role(&mut self, name: &str, role: &authpb::Role) {
-        self.rows
-            .push((role_row(name), Some(role.encode_to_vec().into())));
+        self.rows.push((role_row(name), Some(role.encode_to_vec().into())));
     }
 }
 
@@ -255,10 +253,7 @@ impl AuthState {
         if self.roles.remove(&request.role).is_none() {
             return Err(EtcdError::RoleNotFound);
         }
-        let mut change = Change {
-            rows: vec![(role_row(&request.role), None)],
-            tokens: None,
-        };
+        let mut change = Change { rows: vec![(role_row(&request.role), None)], tokens: None };
         let holders: Vec<(String, authpb::User)> = self
             .users
             .iter()

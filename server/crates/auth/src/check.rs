@@ -80,9 +80,8 @@ impl AuthState {
         if !self.enabled {
             return Ok(());
         }
-        let identity = identity
-            .filter(|identity| identity.revision != 0)
-            .ok_or(EtcdError::UserEmpty)?;
+        let identity =
+            identity.filter(|identity| identity.revision != 0).ok_or(EtcdError::UserEmpty)?;
         if identity.revision < self.revision {
             return Err(EtcdError::AuthOldRevision);
         }
@@ -148,8 +147,7 @@ impl AuthState {
     /// As [`AuthState::check_admin`].
     pub fn check_user_get(&self, identity: Option<&Identity>, name: &str) -> Result<(), EtcdError> {
         let own = identity.map_or("", |identity| &*identity.username);
-        self.check_admin(identity)
-            .or_else(|error| if own == name { Ok(()) } else { Err(error) })
+        self.check_admin(identity).or_else(|error| if own == name { Ok(()) } else { Err(error) })
     }
 
     /// Checks that the client may see this role: administrators see all roles, others only their own.

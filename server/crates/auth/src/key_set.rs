@@ -68,9 +68,7 @@ impl KeySet {
     /// `"\0"` everything from `key` on. A range that ends before it begins counts as its first key,
     /// as in etcd.
     pub fn covers(&self, key: &[u8], range_end: &[u8]) -> bool {
-        let after = self
-            .intervals
-            .partition_point(|interval| interval.start[..] <= *key);
+        let after = self.intervals.partition_point(|interval| interval.start[..] <= *key);
         let Some(interval) = after.checked_sub(1).map(|at| &self.intervals[at]) else {
             return false;
         };
@@ -108,10 +106,8 @@ mod tests {
     }
 
     fn set(ranges: &[(&str, &str)]) -> KeySet {
-        let permissions: Vec<Permission> = ranges
-            .iter()
-            .map(|(key, end)| permission(key.as_bytes(), end.as_bytes()))
-            .collect();
+        let permissions: Vec<Permission> =
+            ranges.iter().map(|(key, end)| permission(key.as_bytes(), end.as_bytes())).collect();
         KeySet::union(&permissions)
     }
 
@@ -196,10 +192,7 @@ mod tests {
     }
 
     fn key() -> impl Strategy<Value = Vec<u8>> {
-        proptest::collection::vec(
-            prop_oneof![Just(0u8), Just(b'a'), Just(b'b'), Just(0xff)],
-            1..4,
-        )
+        proptest::collection::vec(prop_oneof![Just(0u8), Just(b'a'), Just(b'b'), Just(0xff)], 1..4)
     }
 
     fn range() -> impl Strategy<Value = (Vec<u8>, Vec<u8>)> {

@@ -45,9 +45,7 @@ impl Default for BcryptCost {
 /// Go's words for a password of more than 72 bytes.
 pub fn hash(password: &str, cost: BcryptCost, salt: [u8; 16]) -> Result<Bytes, RequestError> {
     if password.len() > PASSWORD_BYTES_MAX {
-        return Err(RequestError::Unknown(
-            "bcrypt: password length exceeds 72 bytes".to_owned(),
-        ));
+        return Err(RequestError::Unknown("bcrypt: password length exceeds 72 bytes".to_owned()));
     }
     let parts = bcrypt::hash_with_salt(password, cost.0, salt)
         .map_err(|error| RequestError::Unknown(format!("bcrypt: {error}")))?;
@@ -85,10 +83,7 @@ mod tests {
         assert!(!verify("Secret", &hash));
         assert!(!verify("", &hash));
         // Made by golang.org/x/crypto/bcrypt.
-        assert!(verify(
-            "allmine",
-            b"$2a$10$XajjQvNhvvRt5GSeFk1xFeyqRrsxkhBkUiQeg0dt.wU1qD4aFDcga"
-        ));
+        assert!(verify("allmine", b"$2a$10$XajjQvNhvvRt5GSeFk1xFeyqRrsxkhBkUiQeg0dt.wU1qD4aFDcga"));
     }
 
     #[test]

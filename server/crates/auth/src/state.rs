@@ -41,10 +41,7 @@ pub struct User {
 impl User {
     /// Whether the user was added without password, so that only a certificate can speak for it.
     pub fn has_no_password(&self) -> bool {
-        self.record
-            .options
-            .as_ref()
-            .is_some_and(|options| options.no_password)
+        self.record.options.as_ref().is_some_and(|options| options.no_password)
     }
 }
 
@@ -148,11 +145,7 @@ impl AuthState {
     pub(crate) fn set_user(&mut self, name: String, record: authpb::User) {
         let permissions = self.merged_permissions(&record);
         let is_root = record.roles.iter().any(|role| role == ROOT);
-        let user = User {
-            record,
-            permissions,
-            is_root,
-        };
+        let user = User { record, permissions, is_root };
         self.users.insert(name, Arc::new(user));
     }
 
@@ -188,9 +181,7 @@ impl AuthState {
 }
 
 fn text(name: &[u8], key: &Bytes) -> Result<String, EngineError> {
-    std::str::from_utf8(name)
-        .map(str::to_owned)
-        .map_err(|_| damaged(key))
+    std::str::from_utf8(name).map(str::to_owned).map_err(|_| damaged(key))
 }
 
 fn damaged(key: &Bytes) -> EngineError {

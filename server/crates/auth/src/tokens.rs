@@ -45,10 +45,7 @@ fn milliseconds(time: Duration) -> u64 {
 impl SimpleTokens {
     /// An empty table; `ttl` is how long a token lives after its last use, zero means 300 s.
     pub fn new(ttl: Duration) -> Self {
-        Self {
-            ttl: if ttl.is_zero() { DEFAULT_TTL } else { ttl },
-            tokens: RwLock::default(),
-        }
+        Self { ttl: if ttl.is_zero() { DEFAULT_TTL } else { ttl }, tokens: RwLock::default() }
     }
 
     fn expiry(&self, now: Duration) -> u64 {
@@ -57,10 +54,7 @@ impl SimpleTokens {
 
     /// Takes in a new token of a user.
     pub fn assign(&self, token: &str, user: &str, now: Duration) {
-        let entry = Token {
-            user: user.into(),
-            expires_at_ms: AtomicU64::new(self.expiry(now)),
-        };
+        let entry = Token { user: user.into(), expires_at_ms: AtomicU64::new(self.expiry(now)) };
         self.tokens.write().insert(token.into(), entry);
     }
 
@@ -69,9 +63,7 @@ impl SimpleTokens {
     pub fn user(&self, token: &str, now: Duration) -> Option<Arc<str>> {
         let tokens = self.tokens.read();
         let found = tokens.get(token).filter(|found| found.is_alive(now))?;
-        found
-            .expires_at_ms
-            .store(self.expiry(now), Ordering::Relaxed);
+        found.expires_at_ms.store(self.expiry(now), Ordering::Relaxed);
         Some(Arc::clone(&found.user))
     }
 

@@ -61,10 +61,7 @@ impl Store {
     }
 
     fn identity(&self, name: &str) -> Identity {
-        Identity {
-            username: name.into(),
-            revision: self.state.revision,
-        }
+        Identity { username: name.into(), revision: self.state.revision }
     }
 }
 
@@ -77,9 +74,7 @@ fn user_add(name: &str) -> Request {
 }
 
 fn user_delete(name: &str) -> Request {
-    Request::AuthUserDelete(AuthUserDeleteRequest {
-        name: name.to_owned(),
-    })
+    Request::AuthUserDelete(AuthUserDeleteRequest { name: name.to_owned() })
 }
 
 fn change_password(name: &str, hash: &'static [u8]) -> Request {
@@ -104,15 +99,11 @@ fn revoke(name: &str, role: &str) -> Request {
 }
 
 fn role_add(name: &str) -> Request {
-    Request::AuthRoleAdd(AuthRoleAddRequest {
-        name: name.to_owned(),
-    })
+    Request::AuthRoleAdd(AuthRoleAddRequest { name: name.to_owned() })
 }
 
 fn role_delete(role: &str) -> Request {
-    Request::AuthRoleDelete(AuthRoleDeleteRequest {
-        role: role.to_owned(),
-    })
+    Request::AuthRoleDelete(AuthRoleDeleteRequest { role: role.to_owned() })
 }
 
 fn permit(role: &str, kind: permission::Type, key: &str, range_end: &str) -> Request {
@@ -213,28 +204,18 @@ fn roles_are_granted_and_revoked() {
     store.fails(grant("bob", "a"), UserNotFound);
     store.fails(grant("alice", "c"), RoleNotFound);
     // The role root need not exist.
-    store.done([
-        grant("alice", "b"),
-        grant("alice", "root"),
-        grant("alice", "a"),
-    ]);
+    store.done([grant("alice", "b"), grant("alice", "root"), grant("alice", "a")]);
     let roles = &store.state.user("alice").expect("added").record.roles;
     assert_eq!(*roles, ["a", "b", "root"]);
     let revision = store.state.revision;
     store.done([grant("alice", "a")]);
-    assert_eq!(
-        store.state.revision, revision,
-        "granting again is no change"
-    );
+    assert_eq!(store.state.revision, revision, "granting again is no change");
 
     store.fails(revoke("bob", "a"), UserNotFound);
     store.fails(revoke("alice", "c"), RoleNotGranted);
     store.done([revoke("alice", "root"), role_delete("b")]);
     assert_eq!(store.state.revision, revision + 2);
-    assert_eq!(
-        store.state.user("alice").expect("added").record.roles,
-        ["a"]
-    );
+    assert_eq!(store.state.user("alice").expect("added").record.roles, ["a"]);
     store.fails(role_delete("b"), RoleNotFound);
     assert_eq!(store.state.role_names().collect::<Vec<_>>(), ["a"]);
 }
@@ -263,30 +244,20 @@ fn permissions_are_granted_replaced_and_revoked() {
     ]);
     let shown = |store: &Store| -> Vec<(i32, Bytes, Bytes)> {
         let permissions = store.state.shown_permissions("a").expect("added");
-        permissions
-            .into_iter()
-            .map(|one| (one.perm_type, one.key, one.range_end))
-            .collect()
+        permissions.into_iter().map(|one| (one.perm_type, one.key, one.range_end)).collect()
     };
     let row = |kind: permission::Type, key: &'static str, end: &'static str| {
         (kind as i32, Bytes::from(key), Bytes::from(end))
     };
     assert_eq!(
         shown(&store),
-        [
-            row(Write, "c", ""),
-            row(Readwrite, "k", "m"),
-            row(Read, "k", "\0")
-        ]
+        [row(Write, "c", ""), row(Readwrite, "k", "m"), row(Read, "k", "\0")]
     );
     // Only the first range of a key is replaced by granting it again: etcd's search stops there.
     store.done([permit("a", Write, "k", "\0")]);
     assert_eq!(shown(&store)[3], row(Write, "k", "\0"));
     store.done([forbid("a", "k", "\0")]);
-    assert_eq!(
-        shown(&store),
-        [row(Write, "c", ""), row(Readwrite, "k", "m")]
-    );
+    assert_eq!(shown(&store), [row(Write, "c", ""), row(Readwrite, "k", "m")]);
 
     store.done([role_add("root"), permit("root", Read, "x", "")]);
     assert_eq!(
@@ -318,10 +289,7 @@ fn authentication_needs_a_root_that_stays() {
     store.fails(authenticate("nobody"), AuthFailed);
     assert_eq!(
         store.apply(authenticate("root")),
-        Ok(Some(TokenChange::Assign {
-            user: "root".to_owned(),
-            prefix: "letters".to_owned(),
-        }))
+        Ok(Some(TokenChange::Assign { user: "root".to_owned(), prefix: "letters".to_owned() }))
     );
     assert_eq!(store.state.revision, revision);
 
@@ -345,41 +313,23 @@ impl LeaseKeys for Leases {
 }
 
 fn put(key: &'static str, lease: i64, prev_kv: bool) -> PutRequest {
-    PutRequest {
-        key: key.into(),
-        lease,
-        prev_kv,
-        ..PutRequest::default()
-    }
+    PutRequest { key: key.into(), lease, prev_kv, ..PutRequest::default() }
 }
 
 fn delete(key: &'static str, range_end: &'static str, prev_kv: bool) -> DeleteRangeRequest {
-    DeleteRangeRequest {
-        key: key.into(),
-        range_end: range_end.into(),
-        prev_kv,
-    }
+    DeleteRangeRequest { key: key.into(), range_end: range_end.into(), prev_kv }
 }
 
 fn range(key: &'static str, range_end: &'static str) -> RangeRequest {
-    RangeRequest {
-        key: key.into(),
-        range_end: range_end.into(),
-        ..RangeRequest::default()
-    }
+    RangeRequest { key: key.into(), range_end: range_end.into(), ..RangeRequest::default() }
 }
 
 fn op(request: Op) -> RequestOp {
-    RequestOp {
-        request: Some(request),
-    }
+    RequestOp { request: Some(request) }
 }
 
 fn nested(txn: TxnRequest) -> TxnRequest {
-    TxnRequest {
-        failure: vec![op(Op::RequestTxn(txn))],
-        ..TxnRequest::default()
-    }
+    TxnRequest { failure: vec![op(Op::RequestTxn(txn))], ..TxnRequest::default() }
 }
 
 fn compare(key: &'static str, range_end: &'static str) -> TxnRequest {
@@ -395,17 +345,11 @@ fn compare(key: &'static str, range_end: &'static str) -> TxnRequest {
 }
 
 fn success(request: Op) -> TxnRequest {
-    TxnRequest {
-        success: vec![op(request)],
-        ..TxnRequest::default()
-    }
+    TxnRequest { success: vec![op(request)], ..TxnRequest::default() }
 }
 
 fn failure(request: Op) -> TxnRequest {
-    TxnRequest {
-        failure: vec![op(request)],
-        ..TxnRequest::default()
-    }
+    TxnRequest { failure: vec![op(request)], ..TxnRequest::default() }
 }
 
 fn denial(checked: Result<(), ReadError>) -> Option<EtcdError> {
@@ -420,12 +364,8 @@ fn denial(checked: Result<(), ReadError>) -> Option<EtcdError> {
 fn commands_are_checked_by_the_keys_that_they_touch() {
     let store = enabled();
     let denied = Some(PermissionDenied);
-    let lease_revoke = |id, expired_in_term| {
-        Request::LeaseRevoke(LeaseRevokeCommand {
-            id,
-            expired_in_term,
-        })
-    };
+    let lease_revoke =
+        |id, expired_in_term| Request::LeaseRevoke(LeaseRevokeCommand { id, expired_in_term });
     let cases: Vec<(Request, Option<EtcdError>)> = vec![
         (Request::Put(put("w1", 0, false)), None),
         (Request::Put(put("r1", 0, false)), denied),
@@ -443,53 +383,23 @@ fn commands_are_checked_by_the_keys_that_they_touch() {
         (Request::Txn(compare("r", "s")), None),
         (Request::Txn(compare("r", "t")), denied),
         (Request::Txn(compare("w1", "")), denied),
-        (
-            Request::Txn(success(Op::RequestRange(range("w1", "")))),
-            denied,
-        ),
-        (
-            Request::Txn(failure(Op::RequestRange(range("r1", "")))),
-            None,
-        ),
+        (Request::Txn(success(Op::RequestRange(range("w1", "")))), denied),
+        (Request::Txn(failure(Op::RequestRange(range("r1", "")))), None),
         // Both branches count, whichever is taken.
-        (
-            Request::Txn(success(Op::RequestPut(put("r1", 0, false)))),
-            denied,
-        ),
-        (
-            Request::Txn(failure(Op::RequestPut(put("r1", 0, false)))),
-            denied,
-        ),
-        (
-            Request::Txn(failure(Op::RequestPut(put("w1", 2, false)))),
-            denied,
-        ),
-        (
-            Request::Txn(success(Op::RequestDeleteRange(delete("w", "x", true)))),
-            denied,
-        ),
+        (Request::Txn(success(Op::RequestPut(put("r1", 0, false)))), denied),
+        (Request::Txn(failure(Op::RequestPut(put("r1", 0, false)))), denied),
+        (Request::Txn(failure(Op::RequestPut(put("w1", 2, false)))), denied),
+        (Request::Txn(success(Op::RequestDeleteRange(delete("w", "x", true)))), denied),
         // Nested ones too.
         (Request::Txn(nested(compare("w1", ""))), denied),
-        (
-            Request::Txn(nested(nested(failure(Op::RequestPut(put("r1", 0, false)))))),
-            denied,
-        ),
-        (
-            Request::Txn(nested(success(Op::RequestPut(put("w1", 0, false))))),
-            None,
-        ),
-        (
-            Request::Txn(success(Op::RequestTxn(TxnRequest::default()))),
-            None,
-        ),
+        (Request::Txn(nested(nested(failure(Op::RequestPut(put("r1", 0, false)))))), denied),
+        (Request::Txn(nested(success(Op::RequestPut(put("w1", 0, false))))), None),
+        (Request::Txn(success(Op::RequestTxn(TxnRequest::default()))), None),
         (lease_revoke(1, 0), None),
         (lease_revoke(2, 0), denied),
         (lease_revoke(2, 7), None),
         (lease_revoke(3, 0), None),
-        (
-            Request::LeaseGrant(LeaseGrantRequest { id: 4, ttl: 5 }),
-            None,
-        ),
+        (Request::LeaseGrant(LeaseGrantRequest { id: 4, ttl: 5 }), None),
         (user_add("bob"), denied),
         (disable(), denied),
         (enable(), denied),
@@ -533,35 +443,20 @@ fn an_identity_of_an_older_revision_is_refused_where_keys_are_concerned() {
     let mut store = enabled();
     let alice = store.identity("alice");
     let root = store.identity("root");
-    let zero = Identity {
-        username: "alice".into(),
-        revision: 0,
-    };
+    let zero = Identity { username: "alice".into(), revision: 0 };
     store.done([user_add("bob")]);
     let state = &store.state;
     for old in [&alice, &root] {
-        assert_eq!(
-            state.check_range(Some(old), b"r1", b""),
-            Err(AuthOldRevision)
-        );
+        assert_eq!(state.check_range(Some(old), b"r1", b""), Err(AuthOldRevision));
     }
     assert_eq!(state.check_range(Some(&zero), b"r1", b""), Err(UserEmpty));
     // Administration looks at the user as it is now.
     assert_eq!(state.check_admin(Some(&root)), Ok(()));
     assert_eq!(state.check_admin(Some(&alice)), Err(PermissionDenied));
-    let lease = LeaseRevokeCommand {
-        id: 2,
-        expired_in_term: 0,
-    };
+    let lease = LeaseRevokeCommand { id: 2, expired_in_term: 0 };
     let command = Request::LeaseRevoke(lease);
-    assert_eq!(
-        denial(state.check_command(Some(&root), &Leases, &command)),
-        None
-    );
-    assert_eq!(
-        denial(state.check_command(Some(&alice), &Leases, &command)),
-        Some(AuthOldRevision)
-    );
+    assert_eq!(denial(state.check_command(Some(&root), &Leases, &command)), None);
+    assert_eq!(denial(state.check_command(Some(&alice), &Leases, &command)), Some(AuthOldRevision));
 }
 
 #[test]
@@ -571,15 +466,9 @@ fn users_see_themselves_and_their_roles() {
     let state = &store.state;
     let alice = store.identity("alice");
     assert_eq!(state.check_user_get(Some(&alice), "alice"), Ok(()));
-    assert_eq!(
-        state.check_user_get(Some(&alice), "bob"),
-        Err(PermissionDenied)
-    );
+    assert_eq!(state.check_user_get(Some(&alice), "bob"), Err(PermissionDenied));
     assert_eq!(state.check_role_get(Some(&alice), "reader-writer"), Ok(()));
-    assert_eq!(
-        state.check_role_get(Some(&alice), "other"),
-        Err(PermissionDenied)
-    );
+    assert_eq!(state.check_role_get(Some(&alice), "other"), Err(PermissionDenied));
     assert_eq!(state.check_role_get(None, "other"), Err(UserEmpty));
     let root = store.identity("root");
     assert_eq!(state.check_user_get(Some(&root), "bob"), Ok(()));
@@ -594,18 +483,9 @@ fn leases_are_renewed_by_who_writes_their_keys_and_seen_by_who_reads_them() {
     let store = enabled();
     let state = &store.state;
     let alice = store.identity("alice");
-    assert_eq!(
-        denial(state.check_lease_write(Some(&alice), &Leases, 1)),
-        None
-    );
-    assert_eq!(
-        denial(state.check_lease_read(Some(&alice), &Leases, 1)),
-        Some(PermissionDenied)
-    );
-    assert_eq!(
-        denial(state.check_lease_read(Some(&alice), &Leases, 3)),
-        None
-    );
+    assert_eq!(denial(state.check_lease_write(Some(&alice), &Leases, 1)), None);
+    assert_eq!(denial(state.check_lease_read(Some(&alice), &Leases, 1)), Some(PermissionDenied));
+    assert_eq!(denial(state.check_lease_read(Some(&alice), &Leases, 3)), None);
 }
 
 #[test]

@@ -80,15 +80,9 @@ impl Certificate {
             return Err(malformed(&"trailing data"));
         }
         if parsed.signature != parsed.signature_algorithm {
-            return Err(malformed(
-                &"inner and outer signature algorithm identifiers don't match",
-            ));
+            return Err(malformed(&"inner and outer signature algorithm identifiers don't match"));
         }
-        if parsed
-            .raw_serial()
-            .first()
-            .is_some_and(|first| *first >= 0x80)
-        {
+        if parsed.raw_serial().first().is_some_and(|first| *first >= 0x80) {
             return Err(malformed(&"negative serial number"));
         }
         let algorithm_of = |sequence, position| {
@@ -186,10 +180,7 @@ impl Certificate {
             ParsedExtension::ParseError { error }
                 if DECISIVE.contains(&extension.oid.as_bytes()) =>
             {
-                return Err(format!(
-                    "x509: invalid extension {}: {error}",
-                    extension.oid
-                ));
+                return Err(format!("x509: invalid extension {}: {error}", extension.oid));
             }
             _ => false,
         };

@@ -29,10 +29,7 @@ pub fn verify_tls12(
     }
     let certificate = Certificate::read(certificate)
         .map_err(|_| Error::InvalidCertificate(CertificateError::BadEncoding))?;
-    match certificate
-        .key
-        .has_signed(signed.scheme, message, signed.signature())
-    {
+    match certificate.key.has_signed(signed.scheme, message, signed.signature()) {
         true => Ok(HandshakeSignatureValid::assertion()),
         false => Err(Error::InvalidCertificate(CertificateError::BadSignature)),
     }

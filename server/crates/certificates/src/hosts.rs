@@ -34,9 +34,7 @@ impl Certificate {
     /// Whether the certificate is for this host name or IP address. The common name does not count.
     #[must_use]
     pub fn is_for(&self, host: &str) -> bool {
-        let bare = host
-            .strip_prefix('[')
-            .and_then(|host| host.strip_suffix(']'));
+        let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
         if let Ok(wanted) = bare.unwrap_or(host).parse::<IpAddr>() {
             return self.names.iter().any(|name| match name {
                 Name::Ip(bytes) => address(bytes)
@@ -45,22 +43,20 @@ impl Certificate {
             });
         }
         let wanted = host.strip_suffix('.').unwrap_or(host);
-        self.dns_names().any(
-            |name| match is_host_name(wanted, false) && is_host_name(name, true) {
-                true => is_match(name, wanted),
-                // Go compares what is no host name, too, but only as a whole.
-                false => !matches!(name, "" | ".") && name.eq_ignore_ascii_case(host),
-            },
-        )
+        self.dns_names().any(|name| match is_host_name(wanted, false) && is_host_name(name, true) {
+            true => is_match(name, wanted),
+            // Go compares what is no host name, too, but only as a whole.
+            false => !matches!(name, "" | ".") && name.eq_ignore_ascii_case(host),
+        })
     }
 }
 
 /// Whether a pattern, whose first label may be `*`, is for this name.
 fn is_match(pattern: &str, name: &str) -> bool {
     match pattern.strip_prefix("*.") {
-        Some(domain) => name
-            .split_once('.')
-            .is_some_and(|(_, rest)| rest.eq_ignore_ascii_case(domain)),
+        Some(domain) => {
+            name.split_once('.').is_some_and(|(_, rest)| rest.eq_ignore_ascii_case(domain))
+        }
         None => pattern.eq_ignore_ascii_case(name),
     }
 }
@@ -73,9 +69,7 @@ fn is_host_name(name: &str, is_pattern: bool) -> bool {
     rest.split('.').all(|label| {
         !label.is_empty()
             && !label.starts_with('-')
-            && label
-                .bytes()
-                .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
+            && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
     })
 }
 

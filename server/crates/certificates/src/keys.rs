@@ -22,10 +22,9 @@ impl PublicKey {
         match block.label.as_str() {
             "CERTIFICATE" => Certificate::read(&block.contents).map(|certificate| certificate.key),
             "PUBLIC KEY" => Self::from_der(&block.contents),
-            "RSA PUBLIC KEY" => Ok(Self {
-                algorithm: alg_id::RSA_ENCRYPTION.to_vec(),
-                bits: block.contents,
-            }),
+            "RSA PUBLIC KEY" => {
+                Ok(Self { algorithm: alg_id::RSA_ENCRYPTION.to_vec(), bits: block.contents })
+            }
             label => Err(format!("x509: a block {label:?} holds no public key")),
         }
     }
@@ -57,10 +56,7 @@ pub fn signing_key(pem: &[u8]) -> Result<Arc<dyn SigningKey>, String> {
         .ok()
         .or_else(|| rare_keys::read(&key))
         .ok_or_else(|| {
-            format!(
-                "tls: failed to parse private key: it is neither {}",
-                rare_keys::KINDS
-            )
+            format!("tls: failed to parse private key: it is neither {}", rare_keys::KINDS)
         })
 }
 

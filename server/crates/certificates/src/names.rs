@@ -119,11 +119,8 @@ impl Subtrees {
             if name.is_without_domain() {
                 return Err(format!("{name:?} cannot be matched against constraints"));
             }
-            let mut permitted = self
-                .permitted
-                .iter()
-                .filter_map(|subtree| name.is_in(subtree))
-                .peekable();
+            let mut permitted =
+                self.permitted.iter().filter_map(|subtree| name.is_in(subtree)).peekable();
             if permitted.peek().is_some() && !permitted.any(|is_in| is_in) {
                 return Err(format!("{name:?} is not permitted by any constraint"));
             }
@@ -164,9 +161,7 @@ fn is_below(name: &str, domain: &str) -> bool {
 fn host_of(uri: &str) -> Option<&str> {
     let (_, rest) = uri.split_once("://")?;
     let authority = rest.split(['/', '?', '#']).next()?;
-    let host = authority
-        .rsplit_once('@')
-        .map_or(authority, |(_, host)| host);
+    let host = authority.rsplit_once('@').map_or(authority, |(_, host)| host);
     let host = host.rsplit_once(':').map_or(host, |(host, _)| host);
     let is_name = !host.is_empty() && !host.starts_with('[') && host.parse::<IpAddr>().is_err();
     is_name.then_some(host)
@@ -199,16 +194,8 @@ mod tests {
             (dns("a.example"), dns(".example"), Some(true)),
             (dns("a.example"), dns(""), Some(true)),
             (dns("a.example"), ip(&[0; 8]), None),
-            (
-                ip(&[10, 1, 2, 3]),
-                ip(&[10, 1, 0, 0, 255, 255, 0, 0]),
-                Some(true),
-            ),
-            (
-                ip(&[10, 2, 2, 3]),
-                ip(&[10, 1, 0, 0, 255, 255, 0, 0]),
-                Some(false),
-            ),
+            (ip(&[10, 1, 2, 3]), ip(&[10, 1, 0, 0, 255, 255, 0, 0]), Some(true)),
+            (ip(&[10, 2, 2, 3]), ip(&[10, 1, 0, 0, 255, 255, 0, 0]), Some(false)),
             (ip(&[0; 16]), ip(&[0; 8]), Some(false)),
             (uri("https://u:p@a.example:1/x"), uri("example"), Some(true)),
             (uri("spiffe://cluster/x"), uri("example"), Some(false)),

@@ -144,9 +144,7 @@ impl RareKey {
     }
 
     fn p521(key: &p521::SecretKey) -> Option<Self> {
-        p521::ecdsa::SigningKey::from_slice(&key.to_bytes())
-            .ok()
-            .map(Self::P521)
+        p521::ecdsa::SigningKey::from_slice(&key.to_bytes()).ok().map(Self::P521)
     }
 }
 

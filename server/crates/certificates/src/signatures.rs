@@ -72,11 +72,7 @@ impl PublicKey {
         by_ring
             .flat_map(|(_, algorithms)| *algorithms)
             .filter(|algorithm| algorithm.public_key_alg_id().as_ref() == self.algorithm)
-            .any(|algorithm| {
-                algorithm
-                    .verify_signature(&self.bits, message, signature)
-                    .is_ok()
-            })
+            .any(|algorithm| algorithm.verify_signature(&self.bits, message, signature).is_ok())
             || rare_keys::has_signed(&self.algorithm, &self.bits, scheme, message, signature)
                 .unwrap_or(false)
     }

@@ -39,10 +39,7 @@ impl Authorities {
     #[must_use]
     pub fn of_system() -> Self {
         let found = rustls_native_certs::load_native_certs().certs;
-        let certificates = found
-            .iter()
-            .flat_map(|der| Certificate::read(der))
-            .collect();
+        let certificates = found.iter().flat_map(|der| Certificate::read(der)).collect();
         Self { certificates }
     }
 
@@ -240,9 +237,7 @@ impl Certificate {
         // A certificate of version 1 has no extensions, so it is an authority only if it is trusted as one.
         let is_authority = issuer.is_authority.unwrap_or(is_trusted && issuer.is_old);
         if !is_authority || !issuer.may_sign_certificates {
-            return Err(
-                "x509: certificate is not authorized to sign other certificates".to_owned(),
-            );
+            return Err("x509: certificate is not authorized to sign other certificates".to_owned());
         }
         self.signature.check(&issuer.key)
     }
@@ -274,11 +269,7 @@ mod tests {
 
     fn trusting(certificates: &[CertificateDer<'_>]) -> Authorities {
         let certificates = certificates.iter().map(|der| Certificate::read(der));
-        Authorities {
-            certificates: certificates
-                .collect::<Result<_, _>>()
-                .expect("certificates"),
-        }
+        Authorities { certificates: certificates.collect::<Result<_, _>>().expect("certificates") }
     }
 
     fn verify(
@@ -310,9 +301,7 @@ mod tests {
 
     #[test]
     fn authorities_with_one_name_are_told_apart_by_their_keys() {
-        let known: Vec<_> = (0..2 * ISSUERS_MAX)
-            .map(|_| authority("authority", None))
-            .collect();
+        let known: Vec<_> = (0..2 * ISSUERS_MAX).map(|_| authority("authority", None)).collect();
         let certificates: Vec<_> = known.iter().map(|(_, der)| der.clone()).collect();
         let trusted = trusting(&certificates);
         for (issuer, _) in [&known[0], &known[ISSUERS_MAX], &known[2 * ISSUERS_MAX - 1]] {

@@ -44,11 +44,7 @@ impl Messages {
         source.has_begun = false;
         let reader = source.reader;
         drop(source);
-        Body::new(Replay {
-            source: Arc::clone(&self.0),
-            reader,
-            position: 0,
-        })
+        Body::new(Replay { source: Arc::clone(&self.0), reader, position: 0 })
     }
 
     /// Makes sure that the endpoint does not begin to read. Returns false if it has begun.

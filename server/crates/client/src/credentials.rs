@@ -41,21 +41,12 @@ impl Credentials {
                 (user, password.trim_end_matches(['\r', '\n']).to_owned())
             }
         };
-        Ok(Some(AuthenticateRequest {
-            name: name.clone(),
-            password,
-        }))
+        Ok(Some(AuthenticateRequest { name: name.clone(), password }))
     }
 }
 
 /// Whether a request was refused for want of a valid token.
 pub fn needs_login(status: &Status) -> bool {
-    let refusals = [
-        EtcdError::InvalidAuthToken,
-        EtcdError::UserEmpty,
-        EtcdError::AuthOldRevision,
-    ];
-    refusals
-        .iter()
-        .any(|refusal| refusal.text() == status.message())
+    let refusals = [EtcdError::InvalidAuthToken, EtcdError::UserEmpty, EtcdError::AuthOldRevision];
+    refusals.iter().any(|refusal| refusal.text() == status.message())
 }

@@ -195,10 +195,7 @@ impl Endpoint {
         }
         self.note_failure();
         match messages.recall() || goes_on {
-            true => Err(Status::unavailable(format!(
-                "{} does not answer",
-                self.name
-            ))),
+            true => Err(Status::unavailable(format!("{} does not answer", self.name))),
             false => answer.await,
         }
     }
@@ -213,10 +210,7 @@ pub fn request(path: &str, headers: &HeaderMap, body: Body) -> Request<Body> {
     *request.headers_mut() = headers.clone();
     let set = request.headers_mut();
     set.insert(header::TE, HeaderValue::from_static("trailers"));
-    set.insert(
-        header::CONTENT_TYPE,
-        HeaderValue::from_static("application/grpc"),
-    );
+    set.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     request
 }
 

@@ -68,13 +68,8 @@ const REQUIRE_LEADER: &str = "hasleader";
 /// Header with the version of the API that a client speaks.
 const API_VERSION: &str = "client-api-version";
 /// Headers about the client and its request, which a proxy forwards. All others are about the connection.
-const FORWARDED_HEADERS: [&str; 5] = [
-    "token",
-    "authorization",
-    REQUIRE_LEADER,
-    API_VERSION,
-    "grpc-timeout",
-];
+const FORWARDED_HEADERS: [&str; 5] =
+    ["token", "authorization", REQUIRE_LEADER, API_VERSION, "grpc-timeout"];
 
 /// The headers of a request that are the cluster's business.
 pub fn forwarded(headers: &HeaderMap) -> HeaderMap {
@@ -216,9 +211,7 @@ impl Cluster {
     /// Lets requests go to the other endpoints while one of them answers. Without a name, all take turns again.
     pub fn avoid(&self, name: &str) {
         for endpoint in self.0.endpoints.load().iter() {
-            endpoint
-                .is_busy
-                .store(endpoint.name == name, Ordering::Relaxed);
+            endpoint.is_busy.store(endpoint.name == name, Ordering::Relaxed);
         }
     }
 
@@ -237,12 +230,7 @@ impl Cluster {
         headers: &HeaderMap,
         message: Bytes,
     ) -> Result<Bytes, Status> {
-        let DialOptions {
-            send_bytes_max,
-            receive_bytes_max,
-            patience,
-            ..
-        } = self.0.options;
+        let DialOptions { send_bytes_max, receive_bytes_max, patience, .. } = self.0.options;
         if message.len() > send_bytes_max {
             return Err(Status::resource_exhausted(format!(
                 "trying to send message larger than max ({} vs. {send_bytes_max})",
@@ -253,10 +241,7 @@ impl Cluster {
         let answer = self.only(None, patience, request(path, headers, body));
         let answer = answer.await?;
         match answer.len() > receive_bytes_max {
-            true => Err(metastore_grpc::call::too_large(
-                answer.len(),
-                receive_bytes_max,
-            )),
+            true => Err(metastore_grpc::call::too_large(answer.len(), receive_bytes_max)),
             false => Ok(answer),
         }
     }
@@ -485,9 +470,7 @@ impl Cluster {
             for (position, endpoint) in endpoints.into_iter().enumerate() {
                 let mut request = Request::from_parts(parts.clone(), messages.for_next_endpoint());
                 let headers = request.headers_mut();
-                headers
-                    .entry(API_VERSION)
-                    .or_insert(HeaderValue::from_static("3.7"));
+                headers.entry(API_VERSION).or_insert(HeaderValue::from_static("3.7"));
                 if requires_leader {
                     headers.insert(REQUIRE_LEADER, HeaderValue::from_static("true"));
                 }
@@ -584,10 +567,7 @@ impl ClusterWatch {
 }
 
 fn open(names: &[String], options: &DialOptions) -> Result<Vec<Arc<Endpoint>>, String> {
-    names
-        .iter()
-        .map(|name| Endpoint::new(name, options).map(Arc::new))
-        .collect()
+    names.iter().map(|name| Endpoint::new(name, options).map(Arc::new)).collect()
 }
 
 fn header_of(token: &str) -> Result<HeaderValue, String> {
@@ -636,9 +616,7 @@ mod tests {
                 let service = service_fn(move |request: Request<Incoming>| async move {
                     let (parts, body) = request.into_parts();
                     body.collect().await.expect("a request");
-                    play(&parts)
-                        .map(response)
-                        .ok_or_else(|| io::Error::other("lost"))
+                    play(&parts).map(response).ok_or_else(|| io::Error::other("lost"))
                 });
                 let http = http2::Builder::new(TokioExecutor::new());
                 tokio::spawn(http.serve_connection(TokioIo::new(stream), service));
@@ -652,10 +630,8 @@ mod tests {
         if status.code() != tonic::Code::Ok {
             return status.into_http();
         }
-        let message = frame::encode(&AuthenticateResponse {
-            token: "new".to_owned(),
-            ..Default::default()
-        });
+        let message =
+            frame::encode(&AuthenticateResponse { token: "new".to_owned(), ..Default::default() });
         let end = trailers(&status).expect("a status without a text");
         let frames = [Frame::data(message), Frame::trailers(end)].map(Ok::<_, Infallible>);
         Response::new(Body::new(StreamBody::new(stream::iter(frames))))
@@ -677,9 +653,7 @@ mod tests {
         for endpoint in cluster.0.endpoints.load_full().iter() {
             while endpoint.name != CLOSED && endpoint.connection.open().await.is_err() {}
         }
-        cluster
-            .unary(rpc.path(), &HeaderMap::new(), Bytes::new())
-            .await
+        cluster.unary(rpc.path(), &HeaderMap::new(), Bytes::new()).await
     }
 
     #[tokio::test]
@@ -770,10 +744,7 @@ mod tests {
         let cluster = Cluster::new(&names, DialOptions::default()).expect("endpoints");
         let order = || -> Vec<_> {
             let endpoints = cluster.in_order(None);
-            endpoints
-                .iter()
-                .map(|endpoint| endpoint.name.clone())
-                .collect()
+            endpoints.iter().map(|endpoint| endpoint.name.clone()).collect()
         };
         assert_eq!(order(), ["a:1", "b:1", "c:1"]);
         assert_eq!(order(), ["b:1", "c:1", "a:1"]);
@@ -800,10 +771,7 @@ mod tests {
         for name in ["token", "te", "grpc-encoding", "user-agent", "hasleader"] {
             headers.insert(name, HeaderValue::from_static("x"));
         }
-        let mut names: Vec<_> = forwarded(&headers)
-            .keys()
-            .map(|name| name.to_string())
-            .collect();
+        let mut names: Vec<_> = forwarded(&headers).keys().map(|name| name.to_string()).collect();
         names.sort_unstable();
         assert_eq!(names, ["hasleader", "token"]);
     }

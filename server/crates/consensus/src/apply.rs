@@ -54,10 +54,7 @@ pub(crate) struct FatalReporter {
 
 impl FatalReporter {
     pub(crate) fn new(handler: Arc<dyn PeerHandler>) -> Self {
-        Self {
-            handler,
-            reported: AtomicBool::new(false),
-        }
+        Self { handler, reported: AtomicBool::new(false) }
     }
 
     pub(crate) fn report(&self, message: String) {
@@ -140,10 +137,7 @@ impl AppliedClock {
     pub(crate) fn term(&self) -> AppliedTerm {
         // The term first: a reader that sees the term of a snapshot sees the snapshot as well.
         let term = self.term.load(Ordering::SeqCst);
-        AppliedTerm {
-            term,
-            snapshots: self.snapshots.load(Ordering::SeqCst),
-        }
+        AppliedTerm { term, snapshots: self.snapshots.load(Ordering::SeqCst) }
     }
 
     /// Bytes of payload that were handed to the state machine since the start.
@@ -204,14 +198,8 @@ impl Drop for WaiterGuard<'_> {
 }
 
 enum Job {
-    Apply {
-        entries: Vec<CommittedEntry>,
-        memberships: Vec<Bytes>,
-    },
-    Install {
-        directory: Arc<Path>,
-        applied: AppliedState,
-    },
+    Apply { entries: Vec<CommittedEntry>, memberships: Vec<Bytes> },
+    Install { directory: Arc<Path>, applied: AppliedState },
 }
 
 type Done = oneshot::Sender<Result<(), StateMachineError>>;
@@ -239,12 +227,7 @@ impl Execution {
         match (self, job) {
             (Self::Inline, _) => true,
             (
-                Self::Thread {
-                    unfinished,
-                    alone,
-                    inline_entries_max,
-                    ..
-                },
+                Self::Thread { unfinished, alone, inline_entries_max, .. },
                 Job::Apply { entries, .. },
             ) => {
                 entries.len() <= *inline_entries_max
@@ -267,22 +250,15 @@ impl Applier {
     fn run(&self, job: Job) -> Result<(), StateMachineError> {
         let _reporter = PanicReporter(self.fatal.clone());
         let result = match job {
-            Job::Apply {
-                entries,
-                memberships,
-            } => {
+            Job::Apply { entries, memberships } => {
                 let _batch = Batch::begin();
                 let last = entries.last().map(|entry| entry.position);
-                self.state_machine
-                    .apply(entries, memberships)
-                    .map(|()| last)
+                self.state_machine.apply(entries, memberships).map(|()| last)
             }
             Job::Install { directory, applied } => {
                 let last = applied.position;
                 self.clock.snapshots.fetch_add(1, Ordering::SeqCst);
-                self.state_machine
-                    .install_snapshot(&directory, applied)
-                    .map(|()| last)
+                self.state_machine.install_snapshot(&directory, applied).map(|()| last)
             }
         };
         match result {
@@ -293,8 +269,7 @@ impl Applier {
                 Ok(())
             }
             Err(error) => {
-                self.fatal
-                    .report(format!("the state machine failed: {error}"));
+                self.fatal.report(format!("the state machine failed: {error}"));
                 Err(error)
             }
         }
@@ -382,11 +357,7 @@ impl StateMachineAdapter {
             clock.publish(position);
         }
         Self {
-            applier: Arc::new(Applier {
-                state_machine: state_machine.clone(),
-                clock,
-                fatal,
-            }),
+            applier: Arc::new(Applier { state_machine: state_machine.clone(), clock, fatal }),
             state_machine,
             log,
             execution: Execution::Inline,
@@ -411,9 +382,7 @@ impl StateMachineAdapter {
     async fn submit(&self, job: Job) -> oneshot::Receiver<Result<(), StateMachineError>> {
         let (done, result) = oneshot::channel();
         match &self.execution {
-            Execution::Thread {
-                jobs, unfinished, ..
-            } if !self.execution.is_inline(&job) => {
+            Execution::Thread { jobs, unfinished, .. } if !self.execution.is_inline(&job) => {
                 unfinished.fetch_add(1, Ordering::Relaxed);
                 // Fails only when the thread has ended; then the receiver says so.
                 let _ = jobs.send((job, done)).await;
@@ -476,9 +445,7 @@ impl Chunk {
         let command = entry.payload.command();
         let bytes = command.as_ref().map_or(0, Bytes::len);
         self.bytes += bytes;
-        clock
-            .payload_bytes
-            .fetch_add(bytes as u64, Ordering::Relaxed);
+        clock.payload_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         let payload = match (entry.payload.membership(), command) {
             (Some(membership), command) => {
                 let stored = StoredMembership::new(Some(entry.log_id), membership.clone());
@@ -492,11 +459,7 @@ impl Chunk {
             position,
             payload,
             responder: responder.map(|responder| {
-                let answer = Answer {
-                    responder: Some(responder),
-                    position,
-                    clock: clock.clone(),
-                };
+                let answer = Answer { responder: Some(responder), position, clock: clock.clone() };
                 answer.into_responder()
             }),
         });
@@ -507,15 +470,8 @@ impl Chunk {
     }
 
     fn take_job(&mut self) -> Job {
-        let Self {
-            entries,
-            memberships,
-            bytes: _,
-        } = std::mem::take(self);
-        Job::Apply {
-            entries,
-            memberships,
-        }
+        let Self { entries, memberships, bytes: _ } = std::mem::take(self);
+        Job::Apply { entries, memberships }
     }
 }
 
@@ -641,9 +597,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
                 .await
                 .map_err(io::Error::other)?
         };
-        self.counters
-            .snapshots_built
-            .fetch_add(1, Ordering::Relaxed);
+        self.counters.snapshots_built.fetch_add(1, Ordering::Relaxed);
         to_openraft_snapshot(files.map_err(io::Error::other)?)
     }
 }

@@ -35,12 +35,7 @@ impl ProposalGate {
     /// `bytes_max`: see [`ConsensusOptions::in_flight_bytes_max`](crate::ConsensusOptions::in_flight_bytes_max).
     pub(crate) fn new(log: Arc<dyn EntryLog>, bytes_max: usize) -> Self {
         let bytes_max = bytes_max.clamp(1, u32::MAX as usize);
-        Self {
-            log,
-            bytes_max,
-            room: Arc::new(Semaphore::new(bytes_max)),
-            turn: Mutex::default(),
-        }
+        Self { log, bytes_max, room: Arc::new(Semaphore::new(bytes_max)), turn: Mutex::default() }
     }
 
     /// Waits until a command of so many bytes may enter the core. What it returns is kept until the command has

@@ -49,13 +49,8 @@ impl Mailbox {
     /// to whatever is asked on this thread from now on come through it, for as long as the runtime
     /// lives.
     pub fn open() {
-        let mailbox = Arc::new(Self {
-            state: Mutex::default(),
-        });
-        tokio::spawn(Collector {
-            mailbox: mailbox.clone(),
-            taken: Vec::new(),
-        });
+        let mailbox = Arc::new(Self { state: Mutex::default() });
+        tokio::spawn(Collector { mailbox: mailbox.clone(), taken: Vec::new() });
         MAILBOX.with(|current| *current.borrow_mut() = Some(mailbox));
     }
 
@@ -171,16 +166,9 @@ pub fn question<T>() -> (Sender<T>, Receiver<T>) {
 pub fn question_with<T>(reserved: Option<OwnedSemaphorePermit>) -> (Sender<T>, Receiver<T>) {
     let slot = Arc::new(Slot {
         mailbox: Mailbox::current(),
-        state: Mutex::new(SlotState {
-            answer: None,
-            waker: None,
-            abandoned: false,
-        }),
+        state: Mutex::new(SlotState { answer: None, waker: None, abandoned: false }),
     });
-    let sender = Sender {
-        slot: Some(slot.clone()),
-        _reserved: reserved,
-    };
+    let sender = Sender { slot: Some(slot.clone()), _reserved: reserved };
     (sender, Receiver { slot })
 }
 
@@ -194,9 +182,7 @@ impl<T> Sender<T> {
 
     /// Whether the receiver was dropped.
     pub fn is_abandoned(&self) -> bool {
-        self.slot
-            .as_ref()
-            .is_none_or(|slot| slot.state.lock().abandoned)
+        self.slot.as_ref().is_none_or(|slot| slot.state.lock().abandoned)
     }
 }
 

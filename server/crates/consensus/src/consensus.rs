@@ -180,29 +180,26 @@ impl Consensus {
             .build()?;
         let (started, start) = std::sync::mpsc::sync_channel(1);
         let (stop, stopped) = oneshot::channel::<()>();
-        let thread = std::thread::Builder::new()
-            .name("raft".into())
-            .spawn(move || {
-                runtime.block_on(async move {
-                    Mailbox::open();
-                    let node = match listeners() {
-                        Ok(listeners) => Node::start(parts, listeners).await,
-                        Err(error) => Err(error.into()),
-                    };
-                    let failed = node.is_err();
-                    // The receiver waits until it got this.
-                    let _ = started.send(node);
-                    if !failed {
-                        // Told to stop, or the last handle was dropped.
-                        let _ = stopped.await;
-                    }
-                });
-                // Blocking jobs (a snapshot that is being built) are left to themselves.
-                runtime.shutdown_background();
-            })?;
-        let mut node = start
-            .recv()
-            .map_err(|_| StartError::Storage("the raft thread panicked".into()))??;
+        let thread = std::thread::Builder::new().name("raft".into()).spawn(move || {
+            runtime.block_on(async move {
+                Mailbox::open();
+                let node = match listeners() {
+                    Ok(listeners) => Node::start(parts, listeners).await,
+                    Err(error) => Err(error.into()),
+                };
+                let failed = node.is_err();
+                // The receiver waits until it got this.
+                let _ = started.send(node);
+                if !failed {
+                    // Told to stop, or the last handle was dropped.
+                    let _ = stopped.await;
+                }
+            });
+            // Blocking jobs (a snapshot that is being built) are left to themselves.
+            runtime.shutdown_background();
+        })?;
+        let mut node =
+            start.recv().map_err(|_| StartError::Storage("the raft thread panicked".into()))??;
         let mut threads = vec![thread];
         threads.extend(node.apply_thread.take());
         Ok(Self::from_node(options, node, Some(stop), threads))
@@ -282,9 +279,7 @@ impl Consensus {
     /// See [`ProposeError`].
     pub async fn propose(&self, command: Bytes) -> Result<LogPosition, ProposeError> {
         let inner = &*self.inner;
-        self.until_confirmed()
-            .await
-            .map_err(|leader| ProposeError::NotLeader { leader })?;
+        self.until_confirmed().await.map_err(|leader| ProposeError::NotLeader { leader })?;
         let reserved = inner.gate.enter(command.len()).await;
         let (responder, answer) = completion::question_with(Some(reserved));
         inner
@@ -305,9 +300,7 @@ impl Consensus {
         term: u64,
     ) -> Result<LogPosition, ProposeError> {
         let inner = &*self.inner;
-        self.until_confirmed()
-            .await
-            .map_err(|leader| ProposeError::NotLeader { leader })?;
+        self.until_confirmed().await.map_err(|leader| ProposeError::NotLeader { leader })?;
         let reserved = inner.gate.enter(command.len()).await;
         let (responder, answer) = completion::question_with(Some(reserved));
         inner
@@ -353,9 +346,7 @@ impl Consensus {
     }
 
     fn not_leader(&self) -> ProposeError {
-        ProposeError::NotLeader {
-            leader: self.other_leader(),
-        }
+        ProposeError::NotLeader { leader: self.other_leader() }
     }
 
     /// Checks that this member leads and that a quorum has answered it, without troubling the
@@ -399,10 +390,7 @@ impl Consensus {
 
     /// Leader to redirect a client to. Never this member, which has just refused.
     fn other_leader(&self) -> Option<u64> {
-        self.inner
-            .leadership
-            .leader()
-            .filter(|leader| *leader != self.inner.options.member_id)
+        self.inner.leadership.leader().filter(|leader| *leader != self.inner.options.member_id)
     }
 
     /// Changes the membership by one member; `command` is handed to the state machine in the same
@@ -432,14 +420,10 @@ impl Consensus {
             return Err(ChangeError::InProgress);
         }
         let after = change.apply(&before)?;
-        let payload = if command.is_empty() {
-            Payload::blank()
-        } else {
-            Payload::normal(Command(command))
-        };
-        let unchanged = Precondition::LastMembershipLogId {
-            last_membership_log_id: *before.log_id(),
-        };
+        let payload =
+            if command.is_empty() { Payload::blank() } else { Payload::normal(Command(command)) };
+        let unchanged =
+            Precondition::LastMembershipLogId { last_membership_log_id: *before.log_id() };
         if before.voter_ids().ne(after.voter_ids()) {
             inner.has_changed_voters.store(true, Ordering::SeqCst);
         }
@@ -461,9 +445,7 @@ impl Consensus {
             Ok(response) => response.data.0.ok_or(ChangeError::Unknown),
             Err(RaftError::Fatal(_)) => Err(ChangeError::Stopped),
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {
-                Err(ChangeError::NotLeader {
-                    leader: self.other_leader(),
-                })
+                Err(ChangeError::NotLeader { leader: self.other_leader() })
             }
             Err(RaftError::APIError(ClientWriteError::LogEntryDiscarded(_))) => {
                 Err(ChangeError::Unknown)
@@ -505,10 +487,8 @@ impl Consensus {
         }
         let role = inner.leadership.role();
         let applied = inner.applied.position()?;
-        (role.sole_voter && applied.term == role.term).then_some(ReadIndex {
-            index: Some(applied),
-            term: role.term,
-        })
+        (role.sole_voter && applied.term == role.term)
+            .then_some(ReadIndex { index: Some(applied), term: role.term })
     }
 
     /// Waits until everything up to `position` was applied here. Never ends when consensus stops
@@ -597,9 +577,7 @@ impl Consensus {
         let inner = &*self.inner;
         let started = Instant::now();
         if !inner.leadership.role().leads {
-            return Err(TransferError::NotLeader {
-                leader: self.other_leader(),
-            });
+            return Err(TransferError::NotLeader { leader: self.other_leader() });
         }
         if to == inner.options.member_id {
             return Ok(());
@@ -613,12 +591,7 @@ impl Consensus {
             Err(_) => return Err(TransferError::TimedOut(timeout)),
         }
         inner.leadership.hand_over(inner.leadership.role().term);
-        inner
-            .raft
-            .trigger()
-            .transfer_leader(to)
-            .await
-            .map_err(|_| TransferError::Stopped)?;
+        inner.raft.trigger().transfer_leader(to).await.map_err(|_| TransferError::Stopped)?;
         let left = timeout.saturating_sub(started.elapsed());
         match tokio::time::timeout(left, self.led_by(to)).await {
             Ok(result) => result,
@@ -657,41 +630,27 @@ impl Consensus {
         let mut changes = inner.raft.data_metrics();
         loop {
             if !inner.leadership.role().leads {
-                return Err(TransferError::NotLeader {
-                    leader: self.other_leader(),
-                });
+                return Err(TransferError::NotLeader { leader: self.other_leader() });
             }
             let progress = self.progress().into_iter().find(|peer| peer.id == member);
             let Some(progress) = progress else {
                 return Err(TransferError::BadTarget(member));
             };
-            if progress
-                .last_contact
-                .is_none_or(|age| age > inner.options.election_timeout)
-            {
+            if progress.last_contact.is_none_or(|age| age > inner.options.election_timeout) {
                 return Err(TransferError::Unreachable(member));
             }
             let last = inner.leadership.last_log().map_or(0, |last| last.index);
-            if progress
-                .matched
-                .is_some_and(|matched| matched.index + TRANSFER_LAG_MAX >= last)
-            {
+            if progress.matched.is_some_and(|matched| matched.index + TRANSFER_LAG_MAX >= last) {
                 return Ok(());
             }
-            changes
-                .changed()
-                .await
-                .map_err(|_| TransferError::Stopped)?;
+            changes.changed().await.map_err(|_| TransferError::Stopped)?;
         }
     }
 
     async fn led_by(&self, member: u64) -> Result<(), TransferError> {
         let mut changes = self.inner.raft.server_metrics();
         while self.inner.leadership.role().leader != Some(member) {
-            changes
-                .changed()
-                .await
-                .map_err(|_| TransferError::Stopped)?;
+            changes.changed().await.map_err(|_| TransferError::Stopped)?;
         }
         Ok(())
     }

@@ -58,11 +58,7 @@ pub(crate) struct Transfer<'a> {
 impl Transfers {
     pub(crate) fn start(&self) -> Transfer<'_> {
         self.in_flight.fetch_add(1, Ordering::Relaxed);
-        Transfer {
-            transfers: self,
-            started: Instant::now(),
-            succeeded: false,
-        }
+        Transfer { transfers: self, started: Instant::now(), succeeded: false }
     }
 
     fn read(&self) -> TransferValues {
@@ -104,11 +100,7 @@ impl PeerCounters {
     pub(crate) fn observe_round_trip(&self, round_trip: Duration) {
         let sample = round_trip.as_micros().min(u128::from(u64::MAX)) as u64;
         let old = self.round_trip_micros.load(Ordering::Relaxed);
-        let new = if old == 0 {
-            sample
-        } else {
-            old - old / 8 + sample / 8
-        };
+        let new = if old == 0 { sample } else { old - old / 8 + sample / 8 };
         self.round_trip_micros.store(new.max(1), Ordering::Relaxed);
     }
 

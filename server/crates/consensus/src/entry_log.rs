@@ -74,11 +74,10 @@ impl EntryLog for RaftLog {
     }
 
     fn read(&self, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<LogEntry>> {
-        self.read(from, to, max_bytes)
-            .map_err(|error| match error.is_fatal() {
-                true => io::Error::other(error),
-                false => io::Error::new(io::ErrorKind::NotFound, error),
-            })
+        self.read(from, to, max_bytes).map_err(|error| match error.is_fatal() {
+            true => io::Error::other(error),
+            false => io::Error::new(io::ErrorKind::NotFound, error),
+        })
     }
 
     fn is_only_on_disk(&self, index: u64) -> bool {

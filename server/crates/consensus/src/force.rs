@@ -35,19 +35,11 @@ pub fn form_cluster(log: &dyn EntryLog, member_id: u64, voters: BTreeSet<u64>) -
     }
     // A vote without entries is left of a start that was cut short here.
     if state.vote.is_none() {
-        let vote = peer::Vote {
-            term: FORMING_TERM,
-            member: member_id,
-            committed: false,
-        };
+        let vote = peer::Vote { term: FORMING_TERM, member: member_id, committed: false };
         wait(|done| log.save_vote(vote.encode_to_vec().into(), done))?;
     }
     let payload = Payload::blank().with_membership(membership(voters, &[].into()));
-    let entry = LogEntry {
-        index: 0,
-        term: FORMING_TERM,
-        payload: payload.encoded().clone(),
-    };
+    let entry = LogEntry { index: 0, term: FORMING_TERM, payload: payload.encoded().clone() };
     wait(|done| log.append(vec![entry], done))
 }
 
@@ -67,11 +59,7 @@ pub fn force_single_member(log: &dyn EntryLog, member_id: u64, command: Bytes) -
     };
     // A term of its own, which no leader of the lost cluster can have used with this member's help.
     let term = state.last.map_or(0, |last| last.term).max(voted) + 1;
-    let vote = peer::Vote {
-        term,
-        member: member_id,
-        committed: false,
-    };
+    let vote = peer::Vote { term, member: member_id, committed: false };
     wait(|done| log.save_vote(vote.encode_to_vec().into(), done))?;
     let payload = Payload::blank()
         .with_normal(Command(command))
@@ -91,7 +79,5 @@ fn wait(request: impl FnOnce(Completion)) -> io::Result<()> {
         // The receiver waits below.
         let _ = sender.send(result);
     }));
-    receiver
-        .recv()
-        .unwrap_or_else(|_| Err(io::Error::other("the log has stopped")))
+    receiver.recv().unwrap_or_else(|_| Err(io::Error::other("the log has stopped")))
 }

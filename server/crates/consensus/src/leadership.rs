@@ -52,11 +52,7 @@ impl Contact {
         let now = Instant::now();
         let mut heard = self.heard.lock();
         if heard.is_none_or(|before| before.term <= term) {
-            *heard = Some(LeaderContact {
-                leader,
-                term,
-                at: now,
-            });
+            *heard = Some(LeaderContact { leader, term, at: now });
         }
     }
 
@@ -185,8 +181,7 @@ impl Leadership {
     /// Whether an entry of this leader's own term is committed. Before, openraft changes no
     /// membership.
     pub(crate) fn is_settled(&self, role: Role) -> bool {
-        self.committed()
-            .is_some_and(|committed| committed.term == role.term)
+        self.committed().is_some_and(|committed| committed.term == role.term)
     }
 
     pub(crate) fn committed(&self) -> Option<LogPosition> {
@@ -204,10 +199,7 @@ impl Leadership {
     }
 
     pub(crate) fn snapshot_index(&self) -> Option<u64> {
-        self.data
-            .borrow_watched()
-            .snapshot
-            .map(|log_id| log_id.index)
+        self.data.borrow_watched().snapshot.map(|log_id| log_id.index)
     }
 
     /// Entries applied since the last snapshot. Both numbers come from one report of openraft: the applied clock
@@ -255,11 +247,8 @@ impl Leadership {
 
     /// Time since a quorum answered this leader, or since it was elected.
     pub(crate) fn majority_age(&self, term: u64) -> Option<Duration> {
-        let acknowledged = self
-            .data
-            .borrow_watched()
-            .last_quorum_acked
-            .map(|at| openraft::Instant::elapsed(&*at));
+        let acknowledged =
+            self.data.borrow_watched().last_quorum_acked.map(|at| openraft::Instant::elapsed(&*at));
         let own_term = self.own_term.lock();
         let elected = own_term
             .since
@@ -304,17 +293,10 @@ impl Leadership {
             return;
         }
         if own_term.since.is_none() || own_term.term != role.term {
-            *own_term = OwnTerm {
-                term: role.term,
-                since: Some(now),
-                ..OwnTerm::default()
-            };
+            *own_term = OwnTerm { term: role.term, since: Some(now), ..OwnTerm::default() };
         }
         let data = self.data.borrow_watched();
-        if own_term
-            .log_end_noted
-            .is_none_or(|noted| now - noted >= self.election_timeout)
-        {
+        if own_term.log_end_noted.is_none_or(|noted| now - noted >= self.election_timeout) {
             let end = data.last_log.map(position);
             let before = own_term.log_end_noted.map_or(end, |_| own_term.log_ends[1]);
             own_term.log_ends = [before, end];
@@ -340,9 +322,7 @@ impl Leadership {
                 own_term.active_since.remove(member);
             }
         }
-        own_term
-            .active_since
-            .retain(|member, _| heartbeat.contains_key(member));
+        own_term.active_since.retain(|member, _| heartbeat.contains_key(member));
     }
 
     /// Whether a member holds what this leader's log held one to two election timeouts ago. `None` when this member does not
@@ -377,10 +357,7 @@ impl Leadership {
                     .as_ref()
                     .and_then(|heartbeat| heartbeat.get(member).copied().flatten())
                     .map(|at| openraft::Instant::elapsed(&*at)),
-                active_for: own_term
-                    .active_since
-                    .get(member)
-                    .map(|since| since.elapsed()),
+                active_for: own_term.active_since.get(member).map(|since| since.elapsed()),
             })
             .collect()
     }

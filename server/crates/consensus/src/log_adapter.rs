@@ -171,9 +171,7 @@ fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
 /// Index behind a part of the log that was read from `from` on.
 fn next_after(part: &[Entry], from: u64) -> u64 {
     let last = part.last();
-    last.unwrap_or_else(|| panic!("the log has entry {from} but does not return it"))
-        .log_id
-        .index
+    last.unwrap_or_else(|| panic!("the log has entry {from} but does not return it")).log_id.index
         + 1
 }
 
@@ -185,9 +183,7 @@ fn completion() -> (raft_log::Completion, impl Future<Output = io::Result<()>>) 
         let _ = sender.send(result);
     });
     (done, async move {
-        receiver
-            .await
-            .unwrap_or_else(|_| Err(io::Error::other("the log has stopped")))
+        receiver.await.unwrap_or_else(|_| Err(io::Error::other("the log has stopped")))
     })
 }
 
@@ -208,8 +204,7 @@ impl RaftLogStorage<TypeConfig> for LogAdapter {
 
     async fn save_vote(&mut self, vote: &RaftVote) -> Result<(), io::Error> {
         let (done, saved) = completion();
-        self.log
-            .save_vote(vote_to_message(vote).encode_to_vec().into(), done);
+        self.log.save_vote(vote_to_message(vote).encode_to_vec().into(), done);
         saved.await
     }
 
@@ -248,13 +243,8 @@ impl RaftLogStorage<TypeConfig> for LogAdapter {
                 payload: entry.payload.encoded().clone(),
             })
             .collect();
-        self.counters
-            .entries_appended
-            .fetch_add(entries.len() as u64, Ordering::Relaxed);
-        self.log.append(
-            entries,
-            Box::new(move |result| callback.io_completed(result)),
-        );
+        self.counters.entries_appended.fetch_add(entries.len() as u64, Ordering::Relaxed);
+        self.log.append(entries, Box::new(move |result| callback.io_completed(result)));
         Ok(())
     }
 

@@ -117,9 +117,7 @@ pub(crate) fn raft_config(options: &ConsensusOptions) -> Result<Config, StartErr
         api_batch_linger_ms: 0,
         ..Config::default()
     };
-    config
-        .validate()
-        .map_err(|error| StartError::Options(error.to_string()))
+    config.validate().map_err(|error| StartError::Options(error.to_string()))
 }
 
 /// Stands for election when the leader has been silent for 5/4 E to 7/4 E, where etcd has E to 2E. After a start, when it may be that
@@ -170,15 +168,8 @@ impl Node {
         parts: Parts,
         listeners: Vec<Box<dyn Listener>>,
     ) -> Result<Self, StartError> {
-        let Parts {
-            options,
-            log,
-            state_machine,
-            directory,
-            handler,
-            connector,
-            apply_thread,
-        } = parts;
+        let Parts { options, log, state_machine, directory, handler, connector, apply_thread } =
+            parts;
         let config = Arc::new(raft_config(&options)?);
         refuse_gap(&*state_machine, &*log)?;
         if let Some(seed) = options.random_seed {
@@ -188,10 +179,7 @@ impl Node {
         let applied = Arc::new(AppliedClock::default());
         let fatal = Arc::new(FatalReporter::new(handler.clone()));
         let dialer = Arc::new(Dialer {
-            identity: Identity {
-                cluster_id: options.cluster_id,
-                member_id: options.member_id,
-            },
+            identity: Identity { cluster_id: options.cluster_id, member_id: options.member_id },
             directory,
             handler,
             connector,
@@ -199,10 +187,7 @@ impl Node {
             timeouts: timeouts(&options),
             append_bytes_max: options.in_flight_bytes_max,
         });
-        let peers = Arc::new(Peers::new(
-            dialer.clone(),
-            tokio::runtime::Handle::current(),
-        ));
+        let peers = Arc::new(Peers::new(dialer.clone(), tokio::runtime::Handle::current()));
         let (adapter, apply_thread) = if apply_thread {
             let (adapter, thread) = StateMachineAdapter::with_thread(
                 state_machine.clone(),
@@ -227,9 +212,7 @@ impl Node {
         let raft = RaftNode::new(
             options.member_id,
             config,
-            NetworkFactory {
-                peers: peers.clone(),
-            },
+            NetworkFactory { peers: peers.clone() },
             LogAdapter::new(log.clone(), counters.clone()),
             adapter,
         )
@@ -427,9 +410,7 @@ impl PeriodicWork {
         let role = self.leadership.role();
         let late = due.elapsed() > self.options.heartbeat_interval;
         if late && role.leads && !role.sole_voter {
-            self.counters
-                .late_heartbeats
-                .fetch_add(1, Ordering::Relaxed);
+            self.counters.late_heartbeats.fetch_add(1, Ordering::Relaxed);
         }
     }
 
@@ -530,9 +511,7 @@ impl PeriodicWork {
         let is_needed = self.counters.is_sending_snapshot() && !self.has_outgrown_followers();
         if is_due && !is_needed && !self.building.load(Ordering::Acquire) {
             self.snapshot_at_bytes.store(bytes, Ordering::Relaxed);
-            self.leadership
-                .replaces_snapshot
-                .store(false, Ordering::Relaxed);
+            self.leadership.replaces_snapshot.store(false, Ordering::Relaxed);
             // Fails only when the core has stopped.
             let _ = self.raft.trigger().snapshot().await;
         }
@@ -562,8 +541,7 @@ impl PeriodicWork {
         let up_to = surplus.min(snapshot);
         if purged < up_to {
             if self.has_outgrown_followers() {
-                self.peers
-                    .give_up_before(up_to, self.leadership.role().term);
+                self.peers.give_up_before(up_to, self.leadership.role().term);
             }
             // Fails only when the core has stopped.
             let _ = self.raft.trigger().purge_log(up_to).await;
@@ -576,10 +554,7 @@ impl PeriodicWork {
         self.peers.forget_removed();
         let Role { leads, .. } = self.leadership.role();
         let patience = 2 * self.options.election_timeout;
-        let silent = self
-            .contact
-            .silence()
-            .is_none_or(|silence| silence > patience);
+        let silent = self.contact.silence().is_none_or(|silence| silence > patience);
         if leads || !silent || self.last_ping.elapsed() < patience {
             return;
         }

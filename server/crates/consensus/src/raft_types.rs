@@ -88,10 +88,7 @@ impl Payload {
             command,
             membership: membership.as_ref().map(membership_to_message),
         };
-        Self {
-            encoded: message.encode_to_vec().into(),
-            membership: membership.map(Box::new),
-        }
+        Self { encoded: message.encode_to_vec().into(), membership: membership.map(Box::new) }
     }
 
     /// A payload as it was stored or sent.
@@ -143,10 +140,7 @@ impl RaftPayload for Payload {
     type Node = EmptyNode;
 
     fn blank() -> Self {
-        Self {
-            encoded: Bytes::new(),
-            membership: None,
-        }
+        Self { encoded: Bytes::new(), membership: None }
     }
 
     fn with_normal(self, data: Command) -> Self {
@@ -164,11 +158,8 @@ impl RaftPayload for Payload {
 
 /// A membership of one configuration.
 pub fn membership(voters: BTreeSet<u64>, learners: &BTreeSet<u64>) -> Membership {
-    let nodes: BTreeMap<u64, EmptyNode> = voters
-        .iter()
-        .chain(learners)
-        .map(|member| (*member, EmptyNode {}))
-        .collect();
+    let nodes: BTreeMap<u64, EmptyNode> =
+        voters.iter().chain(learners).map(|member| (*member, EmptyNode {})).collect();
     Membership::new(vec![voters], nodes).expect("every voter is among the nodes")
 }
 
@@ -177,20 +168,15 @@ fn membership_to_message(membership: &Membership) -> peer::Membership {
         configurations: membership
             .get_joint_config()
             .iter()
-            .map(|voters| peer::VoterSet {
-                voters: voters.iter().copied().collect(),
-            })
+            .map(|voters| peer::VoterSet { voters: voters.iter().copied().collect() })
             .collect(),
         members: membership.nodes().map(|(member, _)| *member).collect(),
     }
 }
 
 fn membership_from_message(message: peer::Membership) -> Membership {
-    let configurations: Vec<BTreeSet<u64>> = message
-        .configurations
-        .into_iter()
-        .map(|set| set.voters.into_iter().collect())
-        .collect();
+    let configurations: Vec<BTreeSet<u64>> =
+        message.configurations.into_iter().map(|set| set.voters.into_iter().collect()).collect();
     Membership::new_with_defaults(configurations, message.members)
 }
 
@@ -204,10 +190,7 @@ pub(crate) fn stored_membership_to_message(stored: &StoredMembership) -> peer::S
 pub(crate) fn stored_membership_from_message(message: peer::StoredMembership) -> StoredMembership {
     StoredMembership::new(
         message.position.map(log_id_from_message),
-        message
-            .membership
-            .map(membership_from_message)
-            .unwrap_or_default(),
+        message.membership.map(membership_from_message).unwrap_or_default(),
     )
 }
 
@@ -230,10 +213,7 @@ pub fn log_id(term: u64, index: u64) -> LogId {
 }
 
 pub(crate) fn position(log_id: LogId) -> LogPosition {
-    LogPosition {
-        term: log_id.leader_id.term,
-        index: log_id.index,
-    }
+    LogPosition { term: log_id.leader_id.term, index: log_id.index }
 }
 
 pub(crate) fn position_to_log_id(position: LogPosition) -> LogId {
@@ -241,10 +221,7 @@ pub(crate) fn position_to_log_id(position: LogPosition) -> LogId {
 }
 
 pub(crate) fn log_id_to_message(log_id: LogId) -> peer::LogPosition {
-    peer::LogPosition {
-        term: log_id.leader_id.term,
-        index: log_id.index,
-    }
+    peer::LogPosition { term: log_id.leader_id.term, index: log_id.index }
 }
 
 pub(crate) fn log_id_from_message(message: peer::LogPosition) -> LogId {

@@ -48,9 +48,7 @@ impl RoundContext {
     /// error to their readers count.
     fn count(&self, outcome: Result<ReadIndex, ReadIndexError>) {
         if outcome == Err(ReadIndexError::LeaderChanged) {
-            self.counters
-                .read_index_failures
-                .fetch_add(1, Ordering::Relaxed);
+            self.counters.read_index_failures.fetch_add(1, Ordering::Relaxed);
         }
     }
 }
@@ -77,10 +75,7 @@ pub(crate) async fn run(context: Arc<RoundContext>, mut receiver: mpsc::Receiver
                 waiter.send(outcome);
             }
         });
-        if tokio::time::timeout(GATHERING_TIME, &mut answered)
-            .await
-            .is_err()
-        {
+        if tokio::time::timeout(GATHERING_TIME, &mut answered).await.is_err() {
             tokio::spawn(answered);
         }
     }
@@ -88,10 +83,7 @@ pub(crate) async fn run(context: Arc<RoundContext>, mut receiver: mpsc::Receiver
 
 /// One round, and the check that nothing changed under it.
 async fn round(context: &RoundContext) -> Result<ReadIndex, ReadIndexError> {
-    context
-        .counters
-        .read_index_rounds
-        .fetch_add(1, Ordering::Relaxed);
+    context.counters.read_index_rounds.fetch_add(1, Ordering::Relaxed);
     let before = context.leadership.role();
     let answer = if before.leads {
         tokio::time::timeout(context.timeout, ask_majority(context, before.term))
@@ -130,14 +122,10 @@ async fn ask_majority(context: &RoundContext, term: u64) -> Result<ReadIndex, Re
             .or_else(|| state.log_ids.last().copied().map(position));
         leads.then(|| (index, state.membership_state.effective().clone()))
     });
-    let (index, membership) = asked
-        .await
-        .map_err(|_| ReadIndexError::Stopped)?
-        .ok_or(ReadIndexError::LeaderChanged)?;
+    let (index, membership) =
+        asked.await.map_err(|_| ReadIndexError::Stopped)?.ok_or(ReadIndexError::LeaderChanged)?;
     let confirmed =
-        context
-            .peers
-            .majority_confirms(&membership, vote, method::CONFIRM_LEADER, context.timeout);
+        context.peers.majority_confirms(&membership, vote, method::CONFIRM_LEADER, context.timeout);
     match confirmed.await {
         true => Ok(ReadIndex { index, term }),
         false => Err(ReadIndexError::TimedOut),

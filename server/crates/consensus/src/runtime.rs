@@ -92,9 +92,7 @@ impl AsyncRuntime for Runtime {
     type Mutex<T: OptionalSend + 'static> = TokioMutex<T>;
 
     fn new(threads: usize) -> Self {
-        Self {
-            inner: TokioRuntime::new(threads),
-        }
+        Self { inner: TokioRuntime::new(threads) }
     }
 
     fn block_on<F, T>(&mut self, future: F) -> T

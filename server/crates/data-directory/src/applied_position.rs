@@ -24,11 +24,7 @@ pub fn encode(applied: &AppliedState) -> Bytes {
     let Some(LogPosition { term, index }) = applied.position else {
         return Bytes::new();
     };
-    let stored = StoredPosition {
-        term,
-        index,
-        membership: applied.membership.clone(),
-    };
+    let stored = StoredPosition { term, index, membership: applied.membership.clone() };
     stored.encode_to_vec().into()
 }
 
@@ -42,10 +38,7 @@ pub fn decode(stored: Bytes) -> Result<AppliedState, prost::DecodeError> {
     }
     let stored = StoredPosition::decode(stored)?;
     Ok(AppliedState {
-        position: Some(LogPosition {
-            term: stored.term,
-            index: stored.index,
-        }),
+        position: Some(LogPosition { term: stored.term, index: stored.index }),
         membership: stored.membership,
     })
 }

@@ -68,18 +68,14 @@ fn rename(from: &Path, to: &Path) -> Result<(), EngineError> {
 /// Whether a directory could not be moved because there is one of that name. File systems differ in how
 /// they say it.
 fn is_taken(error: &io::Error) -> bool {
-    matches!(
-        error.kind(),
-        io::ErrorKind::DirectoryNotEmpty | io::ErrorKind::AlreadyExists
-    )
+    matches!(error.kind(), io::ErrorKind::DirectoryNotEmpty | io::ErrorKind::AlreadyExists)
 }
 
 fn remove_directory(path: &Path) -> Result<(), EngineError> {
     match fs::remove_dir_all(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(EngineError::Io {
-            context: format!("remove {}", path.display()),
-            source: error,
-        }),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(EngineError::Io { context: format!("remove {}", path.display()), source: error })
+        }
         _ => Ok(()),
     }
 }
@@ -92,11 +88,7 @@ impl EngineDirectory {
             fs::create_dir_all(&path).map_err(io_error(format!("create {}", path.display())))?;
         }
         sync_directory(root)?;
-        Ok(Self {
-            kind,
-            root: root.to_owned(),
-            snapshots_begun: AtomicU64::new(0),
-        })
+        Ok(Self { kind, root: root.to_owned(), snapshots_begun: AtomicU64::new(0) })
     }
 
     fn store(&self) -> PathBuf {
@@ -126,19 +118,14 @@ impl EngineDirectory {
         let temporary = self.store().join("CURRENT.tmp");
         let context = || format!("write {}", pointer.display());
         fs::write(&temporary, format!("{generation}\n")).map_err(io_error(context()))?;
-        fs::File::open(&temporary)
-            .and_then(|file| file.sync_all())
-            .map_err(io_error(context()))?;
+        fs::File::open(&temporary).and_then(|file| file.sync_all()).map_err(io_error(context()))?;
         fs::rename(&temporary, &pointer).map_err(io_error(context()))?;
         sync_directory(&self.store())
     }
 
     fn open_rocksdb(&self, generation: u64) -> Result<SharedEngine, EngineError> {
         let path = self.store().join(generation.to_string());
-        Ok(Arc::new(RocksDbEngine::open(
-            &path,
-            &RocksDbOptions::default(),
-        )?))
+        Ok(Arc::new(RocksDbEngine::open(&path, &RocksDbOptions::default())?))
     }
 
     /// Opens the engine with the newest durable state: RocksDB's own files, or the memory engine
@@ -179,16 +166,13 @@ impl EngineDirectory {
     pub fn newest_snapshot(&self) -> Result<Option<SnapshotFiles>, EngineError> {
         let root = self.root.join("snapshot");
         let mut newest: Option<SnapshotFiles> = None;
-        for entry in fs::read_dir(&root)
-            .map_err(io_error(format!("list {}", root.display())))?
-            .flatten()
+        for entry in
+            fs::read_dir(&root).map_err(io_error(format!("list {}", root.display())))?.flatten()
         {
             let directory = entry.path();
             let marker = directory.join(COMPLETE_MARKER);
             let name = entry.file_name();
-            let has_index = name
-                .to_str()
-                .is_some_and(|name| name.parse::<u64>().is_ok());
+            let has_index = name.to_str().is_some_and(|name| name.parse::<u64>().is_ok());
             if !has_index || !marker.exists() {
                 remove_directory(&directory)?;
                 continue;
@@ -201,10 +185,7 @@ impl EngineDirectory {
                     marker.display()
                 ))
             })?;
-            let found = SnapshotFiles {
-                applied,
-                directory: directory.into(),
-            };
+            let found = SnapshotFiles { applied, directory: directory.into() };
             let older = match &newest {
                 Some(newest) if newest.applied.position > found.applied.position => Some(found),
                 _ => newest.replace(found),
@@ -226,13 +207,9 @@ impl EngineDirectory {
         let number = self.snapshots_begun.fetch_add(1, Ordering::Relaxed);
         let unfinished = self.root.join(format!("snapshot/unfinished-{number}"));
         let stored = engine.checkpoint(&unfinished, Table::Meta, APPLIED_KEY)?;
-        METRICS
-            .snapshot_flush
-            .observe(started.elapsed().as_secs_f64());
+        METRICS.snapshot_flush.observe(started.elapsed().as_secs_f64());
         let snapshot = self.complete_snapshot(&unfinished, decode_row(stored)?)?;
-        METRICS
-            .snapshot_save
-            .observe(started.elapsed().as_secs_f64());
+        METRICS.snapshot_save.observe(started.elapsed().as_secs_f64());
         Ok(snapshot)
     }
 
@@ -260,10 +237,7 @@ impl EngineDirectory {
             }
         };
         sync_directory(&snapshots)?;
-        Ok(SnapshotFiles {
-            applied,
-            directory: target.into(),
-        })
+        Ok(SnapshotFiles { applied, directory: target.into() })
     }
 
     /// Removes a snapshot that a newer one replaced, when it is no longer being sent.

@@ -39,9 +39,7 @@ impl Directory {
 
     /// Whether `id` is a learner of this cluster.
     pub fn is_learner(&self, id: u64) -> bool {
-        self.members
-            .get(&id)
-            .is_some_and(|member| member.is_learner)
+        self.members.get(&id).is_some_and(|member| member.is_learner)
     }
 
     /// Reads the stored directory.
@@ -81,9 +79,8 @@ impl Directory {
 /// The rows that hold a directory, for a store that is made anew.
 pub fn rows(directory: &Directory) -> Vec<(Bytes, Bytes)> {
     let members = directory.members.values();
-    let mut rows: Vec<(Bytes, Bytes)> = members
-        .map(|member| (member_key(member.id), member.encode_to_vec().into()))
-        .collect();
+    let mut rows: Vec<(Bytes, Bytes)> =
+        members.map(|member| (member_key(member.id), member.encode_to_vec().into())).collect();
     let removed = directory.removed.iter();
     rows.extend(removed.map(|id| (removed_key(*id), Bytes::new())));
     if let Some(version) = &directory.cluster_version {
@@ -116,10 +113,8 @@ impl Directory {
     /// The storage version that a copy of the store carries. etcd's tools need one, so it is this
     /// program's until the cluster has decided.
     pub fn storage_version_of_copies(&self) -> String {
-        self.storage_version().map_or_else(
-            || version::STORAGE_VERSION.to_owned(),
-            |version| version.to_string(),
-        )
+        self.storage_version()
+            .map_or_else(|| version::STORAGE_VERSION.to_owned(), |version| version.to_string())
     }
 
     /// Why a member of this program must not take part in the cluster, if it must not.

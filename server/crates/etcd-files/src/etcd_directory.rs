@@ -52,10 +52,7 @@ impl EtcdDirectory {
             },
             None => member_directory.join(LOG_FOLDER),
         };
-        Self {
-            member_directory,
-            log_directory,
-        }
+        Self { member_directory, log_directory }
     }
 
     /// etcd's database.
@@ -110,9 +107,7 @@ impl EtcdDirectory {
     fn open_database(&self) -> Result<BoltFile, ImportError> {
         let database = BoltFile::open(&self.database())?;
         let index = consistent_index(&database)?;
-        let files = fs::read_dir(self.snapshot_directory())
-            .into_iter()
-            .flatten();
+        let files = fs::read_dir(self.snapshot_directory()).into_iter().flatten();
         let sent = files.flatten().filter_map(|file| {
             let name = file.file_name();
             let sent = u64::from_str_radix(name.to_str()?.strip_suffix(".snap.db")?, 16).ok()?;
@@ -171,14 +166,8 @@ fn new_member(
     let (changes, entries) = log.entries.split_at(changes);
     let changes = translate(changes, &mut directory, lease_ttl_min)?;
     let position = match changes.last() {
-        Some(last) => LogPosition {
-            term: last.term,
-            index: last.index,
-        },
-        None if index > 0 && term > 0 => LogPosition {
-            term,
-            index: index - 1,
-        },
+        Some(last) => LogPosition { term: last.term, index: last.index },
+        None if index > 0 && term > 0 => LogPosition { term, index: index - 1 },
         None => {
             return Err(ImportError::Refused(match index {
                 0 => "etcd's log and database are empty: delete the data directory and start again"
@@ -201,10 +190,7 @@ fn new_member(
     let committed = entries
         .iter()
         .rfind(|entry| entry.index < committed)
-        .map_or(position, |entry| LogPosition {
-            term: entry.term,
-            index: entry.index,
-        });
+        .map_or(position, |entry| LogPosition { term: entry.term, index: entry.index });
     let term = log.state.term.unwrap_or_default();
     let last_term = entries.last().map_or(position.term, |entry| entry.term);
     let vote = match term >= last_term {
@@ -262,12 +248,7 @@ pub struct ImportAtStart<'a> {
 /// # Errors
 /// See [`ImportError`]; nothing was changed then.
 pub fn import_at_start(options: &ImportAtStart<'_>, is_new: bool) -> Result<(), ImportError> {
-    let &ImportAtStart {
-        data_directory,
-        wal_directory,
-        engine,
-        lease_ttl_min,
-    } = options;
+    let &ImportAtStart { data_directory, wal_directory, engine, lease_ttl_min } = options;
     let source = EtcdDirectory::new(data_directory, wal_directory);
     let path = source.database();
     if !path.exists() {
@@ -286,11 +267,7 @@ pub fn import_at_start(options: &ImportAtStart<'_>, is_new: bool) -> Result<(), 
             "found a data directory of etcd; importing it"
         );
         let (database, member) = source.read(lease_ttl_min)?;
-        let target = Target {
-            member_directory: &source.member_directory,
-            wal_directory,
-            engine,
-        };
+        let target = Target { member_directory: &source.member_directory, wal_directory, engine };
         let Imported { numbers } = import(&database, &member, &target, &mut |_| {})?;
         tracing::info!(
             revision = numbers.revision,
@@ -328,11 +305,9 @@ fn put_aside(source: &EtcdDirectory, wal_directory: Option<&Path>) -> Result<(),
 
 fn rename(from: &Path, to: &Path) -> Result<(), ImportError> {
     match fs::rename(from, to) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(ImportError::Io {
-            verb: "put aside",
-            path: from.to_owned(),
-            source: error,
-        }),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(ImportError::Io { verb: "put aside", path: from.to_owned(), source: error })
+        }
         _ => Ok(()),
     }
 }

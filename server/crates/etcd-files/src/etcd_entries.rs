@@ -105,10 +105,7 @@ fn command(command: Command, directory: &mut Directory) -> peer::EntryPayload {
         }
         _ => {}
     }
-    peer::EntryPayload {
-        command: Some(command.encode_to_vec().into()),
-        membership: None,
-    }
+    peer::EntryPayload { command: Some(command.encode_to_vec().into()), membership: None }
 }
 
 fn unknown(index: u64, what: &str) -> ImportError {
@@ -139,10 +136,7 @@ fn request(data: Bytes, index: u64, lease_ttl_min: i64) -> Result<Command, Impor
         grant.ttl = grant.ttl.max(lease_ttl_min);
         Some(Request::LeaseGrant(grant))
     } else if let Some(revoke) = request.lease_revoke {
-        Some(Request::LeaseRevoke(LeaseRevokeCommand {
-            id: revoke.id,
-            expired_in_term: 0,
-        }))
+        Some(Request::LeaseRevoke(LeaseRevokeCommand { id: revoke.id, expired_in_term: 0 }))
     } else if let Some(checkpoint) = request.lease_checkpoint {
         Some(Request::LeaseCheckpoint(checkpoint))
     } else if let Some(alarm) = request.alarm {
@@ -194,9 +188,7 @@ fn version_2_request(
     }
     if path == "version" {
         let version = request.value.clone();
-        return Ok(Some(Request::ClusterVersionSet(ClusterVersionSet {
-            version,
-        })));
+        return Ok(Some(Request::ClusterVersionSet(ClusterVersionSet { version })));
     }
     let member = path.strip_prefix("members/");
     let Some(id) = member.and_then(|member| member.strip_suffix("/attributes")) else {
@@ -223,10 +215,7 @@ fn auth_request(request: &EtcdRequest, index: u64) -> Result<Option<Request>, Im
             let salt = *salt.first_chunk().expect("a digest has 32 bytes");
             password::hash_with_salt(password, salt).map_err(|error| damaged(&error))
         }
-        _ => BASE64
-            .decode(hash)
-            .map(Bytes::from)
-            .map_err(|error| damaged(&error)),
+        _ => BASE64.decode(hash).map(Bytes::from).map_err(|error| damaged(&error)),
     };
     Ok(if let Some(enable) = request.auth_enable {
         Some(Request::AuthEnable(enable))
@@ -256,10 +245,7 @@ fn auth_request(request: &EtcdRequest, index: u64) -> Result<Option<Request>, Im
     } else if let Some(grant) = request.auth_role_grant_permission.clone() {
         Some(Request::AuthRoleGrantPermission(grant))
     } else {
-        request
-            .auth_role_revoke_permission
-            .clone()
-            .map(Request::AuthRoleRevokePermission)
+        request.auth_role_revoke_permission.clone().map(Request::AuthRoleRevokePermission)
     })
 }
 
@@ -276,28 +262,19 @@ fn conf_change(
         true => EtcdConfChangeContext::default(),
         false => serde_json::from_slice(&context).map_err(|error| damaged(&error))?,
     };
-    let member = MemberRecord {
-        id,
-        ..MemberRecord::from(context.member)
-    };
+    let member = MemberRecord { id, ..MemberRecord::from(context.member) };
     let kind = change.kind.unwrap_or_default();
     let change = match kind {
         UPDATE => {
-            let update = MemberUpdate {
-                id,
-                peer_urls: member.peer_urls,
-            };
-            let update = Command {
-                request: Some(Request::MemberUpdate(update)),
-                ..Command::default()
-            };
+            let update = MemberUpdate { id, peer_urls: member.peer_urls };
+            let update =
+                Command { request: Some(Request::MemberUpdate(update)), ..Command::default() };
             return Ok(command(update, directory));
         }
         ADD_VOTER if context.is_promote => Change::Promote(id),
-        ADD_VOTER | ADD_LEARNER => Change::Add(MemberRecord {
-            is_learner: kind == ADD_LEARNER,
-            ..member
-        }),
+        ADD_VOTER | ADD_LEARNER => {
+            Change::Add(MemberRecord { is_learner: kind == ADD_LEARNER, ..member })
+        }
         REMOVE => Change::Remove(id),
         _ => return Err(unknown(index, "a change of the members of an unknown kind")),
     };
@@ -317,11 +294,8 @@ fn conf_change(
             directory.removed.insert(id);
         }
     }
-    let membership_command = MembershipCommand {
-        origin_member: 0,
-        request_id: 0,
-        change: Some(change),
-    };
+    let membership_command =
+        MembershipCommand { origin_member: 0, request_id: 0, change: Some(change) };
     Ok(peer::EntryPayload {
         command: Some(membership_command.encode_to_vec().into()),
         membership: Some(membership_of(directory)),

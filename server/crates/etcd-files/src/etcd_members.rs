@@ -38,9 +38,7 @@ pub fn members_at(
         _ => read_version_2_store(&snapshot)?,
     };
     let next = snapshot.index + 1;
-    let covered = log
-        .earlier
-        .partition_point(|entry| entry.index < Some(next));
+    let covered = log.earlier.partition_point(|entry| entry.index < Some(next));
     translate(&log.earlier[covered..], &mut followed, 0)?;
     let held = log.first_index..=log.last_index;
     if next > index || (held.contains(&next) && held.contains(&index)) {
@@ -51,10 +49,7 @@ pub fn members_at(
     let mut directory = read_members(database)?;
     for member in directory.members.values_mut() {
         if let Some(followed) = followed.members.remove(&member.id) {
-            *member = MemberRecord {
-                is_learner: member.is_learner,
-                ..followed
-            };
+            *member = MemberRecord { is_learner: member.is_learner, ..followed };
         }
     }
     Ok(directory)
@@ -114,10 +109,7 @@ impl Version2Node {
     /// The entries of a directory; none when it is missing.
     fn list(&self, path: &[&str]) -> impl Iterator<Item = (&String, &Self)> {
         let found = path.iter().try_fold(self, |node, name| node.get(name));
-        found
-            .and_then(|node| node.children.as_ref())
-            .into_iter()
-            .flatten()
+        found.and_then(|node| node.children.as_ref()).into_iter().flatten()
     }
 
     fn get(&self, name: &str) -> Option<&Self> {
@@ -135,9 +127,7 @@ struct Version2Store {
 fn read_version_2_store(snapshot: &EtcdSnapshot) -> Result<Directory, ImportError> {
     let damaged = |what: &dyn std::fmt::Display| {
         let index = snapshot.index;
-        ImportError::Refused(format!(
-            "etcd's snapshot of entry {index} is damaged ({what})"
-        ))
+        ImportError::Refused(format!("etcd's snapshot of entry {index} is damaged ({what})"))
     };
     let store: Version2Store =
         serde_json::from_slice(&snapshot.version_2_store).map_err(|error| damaged(&error))?;

@@ -79,39 +79,15 @@ fn nullable<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Vec<Str
 
 impl From<&MemberRecord> for StoredMember {
     fn from(record: &MemberRecord) -> Self {
-        let MemberRecord {
-            id,
-            name,
-            peer_urls,
-            client_urls,
-            is_learner,
-        } = record.clone();
-        Self {
-            id,
-            peer_urls,
-            is_learner,
-            name,
-            client_urls,
-        }
+        let MemberRecord { id, name, peer_urls, client_urls, is_learner } = record.clone();
+        Self { id, peer_urls, is_learner, name, client_urls }
     }
 }
 
 impl From<StoredMember> for MemberRecord {
     fn from(member: StoredMember) -> Self {
-        let StoredMember {
-            id,
-            peer_urls,
-            is_learner,
-            name,
-            client_urls,
-        } = member;
-        Self {
-            id,
-            name,
-            peer_urls,
-            client_urls,
-            is_learner,
-        }
+        let StoredMember { id, peer_urls, is_learner, name, client_urls } = member;
+        Self { id, name, peer_urls, client_urls, is_learner }
     }
 }
 
@@ -253,10 +229,9 @@ impl EtcdRequest {
     /// When the data is neither.
     pub fn read(data: Bytes) -> Result<Self, DecodeError> {
         Self::decode(data.clone()).or_else(|error| match EtcdVersion2Request::decode(data) {
-            Ok(request) if request.path.starts_with('/') || request.method == "SYNC" => Ok(Self {
-                version_2: Some(request),
-                ..Self::default()
-            }),
+            Ok(request) if request.path.starts_with('/') || request.method == "SYNC" => {
+                Ok(Self { version_2: Some(request), ..Self::default() })
+            }
             _ => Err(error),
         })
     }

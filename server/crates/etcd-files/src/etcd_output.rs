@@ -50,11 +50,7 @@ impl EtcdOutput {
         let log = NewEtcdLog {
             member_id: self.member_id,
             cluster_id: self.cluster_id,
-            members: self
-                .members
-                .iter()
-                .map(|member| (member.id, to_json(member)))
-                .collect(),
+            members: self.members.iter().map(|member| (member.id, to_json(member))).collect(),
             version_2_store: self.version_2_store(),
         };
         log.write(log_directory, snapshot_directory)?;
@@ -62,21 +58,14 @@ impl EtcdOutput {
     }
 
     fn write_database(&self, database: &BoltFile, path: &Path) -> Result<(), ImportError> {
-        let failed = |source| ImportError::Io {
-            verb: "write",
-            path: path.to_owned(),
-            source,
-        };
+        let failed = |source| ImportError::Io { verb: "write", path: path.to_owned(), source };
         let bumped = match self.revision_bump {
             0 => None,
             bump => Some(Revision::new(last_revision(database)? + bump, 0)),
         };
         let layout = self.fill(BoltBuilder::measure(), database, bumped)?;
-        let file = fs::OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .open(path)
-            .map_err(failed)?;
+        let file =
+            fs::OpenOptions::new().write(true).create_new(true).open(path).map_err(failed)?;
         let mut out = BufWriter::new(file);
         let sink = |pages: &[u8]| out.write_all(pages);
         let builder = BoltBuilder::write(layout, sink).map_err(build_failed)?;
@@ -122,11 +111,8 @@ impl EtcdOutput {
     }
 
     fn fill_members<S: PageSink>(&self, builder: &mut BoltBuilder<S>) -> Result<(), ImportError> {
-        let mut rows: Vec<(String, Vec<u8>)> = self
-            .members
-            .iter()
-            .map(|member| (member_key(member.id), to_json(member)))
-            .collect();
+        let mut rows: Vec<(String, Vec<u8>)> =
+            self.members.iter().map(|member| (member_key(member.id), to_json(member))).collect();
         rows.sort();
         for (key, value) in rows {
             builder.row(key.as_bytes(), &value).map_err(build_failed)?;
@@ -229,9 +215,5 @@ pub fn make_directory(path: &Path) -> Result<(), ImportError> {
             Some(parent) if !parent.as_os_str().is_empty() => File::open(parent)?.sync_all(),
             _ => Ok(()),
         })
-        .map_err(|source| ImportError::Io {
-            verb: "create",
-            path: path.to_owned(),
-            source,
-        })
+        .map_err(|source| ImportError::Io { verb: "create", path: path.to_owned(), source })
 }

@@ -85,9 +85,7 @@ pub fn export(engine: &SharedEngine, receiver: &mut dyn FileReceiver) -> Result<
 fn export_view(view: &dyn ReadView, receiver: &mut dyn FileReceiver) -> Result<(), ExportError> {
     let small = SmallBuckets::read(view)?;
     let layout = write(BoltBuilder::measure(), &small, view)?;
-    receiver
-        .begin(layout.file_bytes())
-        .map_err(BuildError::Sink)?;
+    receiver.begin(layout.file_bytes()).map_err(BuildError::Sink)?;
     let mut sink = |pages: &[u8]| receiver.bytes(pages);
     write(BoltBuilder::write(layout, &mut sink)?, &small, view)?;
     Ok(())
@@ -100,9 +98,7 @@ struct SmallBuckets {
 
 impl SmallBuckets {
     fn read(view: &dyn ReadView) -> Result<Self, ExportError> {
-        let mut buckets = Self {
-            rows: BTreeMap::new(),
-        };
+        let mut buckets = Self { rows: BTreeMap::new() };
         for name in [
             "alarm",
             "auth",
@@ -132,10 +128,7 @@ impl SmallBuckets {
     }
 
     fn put(&mut self, bucket: &'static str, key: &[u8], value: Vec<u8>) {
-        self.rows
-            .entry(bucket)
-            .or_default()
-            .insert(key.to_vec(), value);
+        self.rows.entry(bucket).or_default().insert(key.to_vec(), value);
     }
 
     fn add_members(&mut self, directory: &Directory) {
@@ -145,11 +138,7 @@ impl SmallBuckets {
             self.put("members", member_key(member.id).as_bytes(), stored);
         }
         for id in &directory.removed {
-            self.put(
-                "members_removed",
-                member_key(*id).as_bytes(),
-                REMOVED.to_vec(),
-            );
+            self.put("members_removed", member_key(*id).as_bytes(), REMOVED.to_vec());
         }
         if let Some(version) = &directory.cluster_version {
             self.put("cluster", b"clusterVersion", version.clone().into_bytes());
@@ -157,10 +146,7 @@ impl SmallBuckets {
     }
 
     fn add_downgrade(&mut self, target: &str) {
-        let stored = StoredDowngrade {
-            target_version: target.to_owned(),
-            enabled: true,
-        };
+        let stored = StoredDowngrade { target_version: target.to_owned(), enabled: true };
         let stored = serde_json::to_vec(&stored).expect("strings are JSON");
         self.put("cluster", b"downgrade", stored);
     }
@@ -193,11 +179,8 @@ impl SmallBuckets {
                 .map(|member| member.id)
                 .collect()
         };
-        let members = StoredConfState {
-            voters: ids(false),
-            learners: ids(true),
-            auto_leave: false,
-        };
+        let members =
+            StoredConfState { voters: ids(false), learners: ids(true), auto_leave: false };
         let members = serde_json::to_vec(&members).expect("numbers are JSON");
         self.put("meta", b"confState", members);
         let version = directory.storage_version_of_copies().into_bytes();

@@ -211,9 +211,7 @@ fn remove_own_log(directory: &Path) -> Result<(), ImportError> {
 }
 
 fn sync_directory(path: &Path) -> Result<(), ImportError> {
-    File::open(path)
-        .and_then(|directory| directory.sync_all())
-        .map_err(io_error("sync", path))
+    File::open(path).and_then(|directory| directory.sync_all()).map_err(io_error("sync", path))
 }
 
 fn fill_engine(
@@ -274,10 +272,7 @@ fn applied_state(member: &NewMember) -> AppliedState {
         position: Some(peer::LogPosition { term, index }),
         membership: Some(membership_of(&member.directory)),
     };
-    AppliedState {
-        position: Some(member.position),
-        membership: stored.encode_to_vec().into(),
-    }
+    AppliedState { position: Some(member.position), membership: stored.encode_to_vec().into() }
 }
 
 /// Revisions of compactions, from the bucket `meta`; -1: there was none.
@@ -436,18 +431,14 @@ pub fn auth_rows(
         if !user.roles.iter().any(|role| role == ROOT) {
             user.roles.push(ROOT.to_owned());
         }
-        add(
-            [AUTH_USER_PREFIX, ROOT.as_bytes()].concat(),
-            user.encode_to_vec().into(),
-        );
+        add([AUTH_USER_PREFIX, ROOT.as_bytes()].concat(), user.encode_to_vec().into());
     }
     // A member with a row that it cannot read ends.
     let is_damaged = |row: &&(Bytes, Bytes)| AuthState::load([Clone::clone(*row)]).is_err();
     match rows.iter().find(is_damaged) {
-        Some((key, _)) => Err(contradiction(
-            database,
-            &format!("{:?}", String::from_utf8_lossy(key)),
-        )),
+        Some((key, _)) => {
+            Err(contradiction(database, &format!("{:?}", String::from_utf8_lossy(key))))
+        }
         None => Ok(rows),
     }
 }
@@ -471,12 +462,7 @@ fn make_log(member: &NewMember, directory: &Path) -> Result<(), ImportError> {
         cluster_id: member.identity.cluster_id,
         member_id: member.identity.member_id,
     };
-    let log = RaftLog::open(
-        Arc::new(RealDisk),
-        directory,
-        identity,
-        LogOptions::default(),
-    )?;
+    let log = RaftLog::open(Arc::new(RealDisk), directory, identity, LogOptions::default())?;
     let (term, voted_for) = member.vote;
     let vote = peer::Vote {
         term,

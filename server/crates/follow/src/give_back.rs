@@ -129,28 +129,21 @@ impl<'a> CopyState<'a> {
         let status: StatusResponse = source.ask(&rpc::STATUS, &StatusRequest::default()).await?;
         let header = source.header().await?;
         if status.follows || header.member_id == follower.keyspace.replication.member_id {
-            return Err(unfit(
-                "--follow-endpoints name this cluster itself".to_owned(),
-            ));
+            return Err(unfit("--follow-endpoints name this cluster itself".to_owned()));
         }
-        let alarms = follower
-            .alarms(AlarmAction::Get, 0, AlarmType::None)
-            .await?;
+        let alarms = follower.alarms(AlarmAction::Get, 0, AlarmType::None).await?;
         if !alarms.alarms.is_empty() {
             let why =
                 "the other cluster has an alarm; make a new one from a snapshot of this cluster";
             return Err(unfit(why.to_owned()));
         }
-        let leases: LeaseLeasesResponse = source
-            .ask(&rpc::LEASE_LEASES, &LeaseLeasesRequest {})
-            .await?;
+        let leases: LeaseLeasesResponse =
+            source.ask(&rpc::LEASE_LEASES, &LeaseLeasesRequest {}).await?;
         let copy = Self {
             follower,
             cluster_id: header.cluster_id,
             revision: header.revision,
-            leases: Arc::new(Mutex::new(
-                leases.leases.iter().map(|lease| lease.id).collect(),
-            )),
+            leases: Arc::new(Mutex::new(leases.leases.iter().map(|lease| lease.id).collect())),
         };
         copy.check_users().await?;
         Ok(copy)
@@ -213,9 +206,7 @@ impl<'a> CopyState<'a> {
         let read = tokio::task::spawn_blocking(move || {
             reader.events(from, newest, READ_BYTES, &|_| true, false)
         });
-        let scan = read
-            .await
-            .map_err(|_| RequestError::from(EtcdError::Stopped))?;
+        let scan = read.await.map_err(|_| RequestError::from(EtcdError::Stopped))?;
         let scan = scan.map_err(|error| match RequestError::from(error) {
             RequestError::Etcd(EtcdError::Compacted) => unfit(format!(
                 "revision {from} has been compacted here, and the other cluster lacks it; make a new one from a new snapshot"
@@ -265,9 +256,7 @@ impl<'a> CopyState<'a> {
                     ..PutRequest::default()
                 })
             };
-            request.success.push(RequestOp {
-                request: Some(operation),
-            });
+            request.success.push(RequestOp { request: Some(operation) });
         }
         let answer: TxnResponse = self.follower.source.ask(&rpc::TXN, &request).await?;
         let made = answer.header.map_or(0, |header| header.revision);
@@ -294,9 +283,7 @@ impl<'a> CopyState<'a> {
         }
         let reader = self.follower.keyspace.reader();
         let previous = reader.previous_key_value(events[0].previous);
-        let pair = previous
-            .map_err(RequestError::from)?
-            .map(|pair| pair.decode());
+        let pair = previous.map_err(RequestError::from)?.map(|pair| pair.decode());
         let Some(Ok(KeyValue { lease: id, .. })) = pair else {
             return Ok(None);
         };
@@ -311,10 +298,8 @@ impl<'a> CopyState<'a> {
     async fn grant(&self, id: i64) -> Result<(), IngestError> {
         let lease = self.follower.keyspace.reader().lease(id);
         let lease = lease.map_err(RequestError::from)?;
-        let request = LeaseGrantRequest {
-            id,
-            ttl: lease.map_or(ENDED_LEASE_TTL, |lease| lease.granted_ttl),
-        };
+        let request =
+            LeaseGrantRequest { id, ttl: lease.map_or(ENDED_LEASE_TTL, |lease| lease.granted_ttl) };
         let source = &self.follower.source;
         let _: LeaseGrantResponse = source.ask(&rpc::LEASE_GRANT, &request).await?;
         self.leases.lock().insert(id);
@@ -353,10 +338,7 @@ impl<'a> CopyState<'a> {
         if revision <= 0 || revision > self.revision {
             return Ok(());
         }
-        let request = CompactionRequest {
-            revision,
-            physical: waits,
-        };
+        let request = CompactionRequest { revision, physical: waits };
         let patience = if waits { UNLIMITED } else { CALL_TIMEOUT };
         let source = &self.follower.source;
         let answer = source.ask_at(None, patience, &rpc::COMPACT, &request);

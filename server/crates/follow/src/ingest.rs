@@ -157,11 +157,8 @@ impl Follower {
     }
 
     async fn tell_pace(&self, problem: String, is_final: bool) -> Result<(), IngestError> {
-        self.propose(Followed {
-            pace: Some(Pace { problem, is_final }),
-            ..Followed::default()
-        })
-        .await
+        self.propose(Followed { pace: Some(Pace { problem, is_final }), ..Followed::default() })
+            .await
     }
 
     /// Offers to lead while the leader does not get on and this member reaches the source.
@@ -174,10 +171,7 @@ impl Follower {
                 && is_voter
                 && self.check_source().await.is_ok()
             {
-                let offer = Followed {
-                    candidate: replication.member_id,
-                    ..Followed::default()
-                };
+                let offer = Followed { candidate: replication.member_id, ..Followed::default() };
                 // Without a quorum there is no leader to relieve.
                 let _ = self.propose(offer).await;
             }
@@ -216,14 +210,10 @@ impl Follower {
         if let Some(standstill) = standstill.filter(|standstill| standstill.is_final) {
             return Err(IngestError::Refused(standstill.reason));
         }
-        let status: StatusResponse = self
-            .source
-            .ask(&rpc::STATUS, &StatusRequest::default())
-            .await?;
+        let status: StatusResponse =
+            self.source.ask(&rpc::STATUS, &StatusRequest::default()).await?;
         if status.follows {
-            return Err(IngestError::Other(
-                "it follows another one, perhaps this one".to_owned(),
-            ));
+            return Err(IngestError::Other("it follows another one, perhaps this one".to_owned()));
         }
         self.check_source().await?;
         self.check_history().await?;
@@ -332,19 +322,13 @@ impl Follower {
             return Ok(());
         };
         let revision = last.revision.main;
-        let request = RangeRequest {
-            key: last.key,
-            revision,
-            ..RangeRequest::default()
-        };
+        let request = RangeRequest { key: last.key, revision, ..RangeRequest::default() };
         let found: Result<RangeResponse, _> = self.source.ask(&rpc::RANGE, &request).await;
         match found {
             Ok(found) if found.kvs.first() == Some(&last.key_value) => Ok(()),
             // Whether that is too much is seen when it is watched.
             Err(RequestError::Etcd(EtcdError::Compacted)) => Ok(()),
-            Ok(_) => Err(restored(&format!(
-                "it has another change at revision {revision}"
-            ))),
+            Ok(_) => Err(restored(&format!("it has another change at revision {revision}"))),
             Err(error) => Err(error.into()),
         }
     }
@@ -399,8 +383,7 @@ impl Follower {
                     if bytes >= COMMAND_BYTES {
                         let last = events.split_off(start_of_last_revision(&events));
                         bytes = last.iter().map(event_bytes).sum();
-                        self.propose_changes(std::mem::replace(&mut events, last), term)
-                            .await?;
+                        self.propose_changes(std::mem::replace(&mut events, last), term).await?;
                     }
                     let next = waiting.recv().await;
                     Some(next.unwrap_or_else(|| Err(Status::unavailable("the watch ended"))))
@@ -419,12 +402,8 @@ impl Follower {
         self.silences.store(0, Ordering::Relaxed);
         let granted_leases = self.unknown_leases(&events).await?;
         self.applies.store(true, Ordering::Relaxed);
-        let applied = self.propose(Followed {
-            events,
-            granted_leases,
-            term,
-            ..Followed::default()
-        });
+        let applied =
+            self.propose(Followed { events, granted_leases, term, ..Followed::default() });
         let applied = applied.await;
         self.applies.store(false, Ordering::Relaxed);
         applied
@@ -433,11 +412,7 @@ impl Follower {
     pub(crate) async fn propose(&self, followed: Followed) -> Result<(), IngestError> {
         check_size(&followed, COMMAND_BYTES_MAX)?;
         let request = Request::Followed(Box::new(followed));
-        match self
-            .keyspace
-            .propose_here(request, &Credentials::None)
-            .await?
-        {
+        match self.keyspace.propose_here(request, &Credentials::None).await? {
             Answer::Followed(outcome) => Ok(outcome?),
             other => unreachable!("changes of the followed cluster were answered by {other:?}"),
         }
@@ -466,10 +441,7 @@ impl Follower {
         let request = LeaseTimeToLiveRequest { id, keys: false };
         let lease: LeaseTimeToLiveResponse =
             self.source.ask(&rpc::LEASE_TIME_TO_LIVE, &request).await?;
-        Ok((lease.ttl >= 0).then_some(LeaseGrantRequest {
-            id,
-            ttl: lease.granted_ttl,
-        }))
+        Ok((lease.ttl >= 0).then_some(LeaseGrantRequest { id, ttl: lease.granted_ttl }))
     }
 
     pub(crate) async fn follow_compactions(&self) -> Result<(), IngestError> {
@@ -477,20 +449,14 @@ impl Follower {
         let Some(compact_revision) = self.source.compacted_after(known).await? else {
             return Ok(());
         };
-        self.propose(Followed {
-            compact_revision,
-            ..Followed::default()
-        })
-        .await
+        self.propose(Followed { compact_revision, ..Followed::default() }).await
     }
 
     pub(crate) async fn follow_leases(&self) -> Result<(), IngestError> {
         // In this order: one that is granted meanwhile must not be taken for one that has ended.
         let here: HashSet<i64> = self.keyspace.state.leases.by_expiry().into_iter().collect();
-        let answer: LeaseLeasesResponse = self
-            .source
-            .ask(&rpc::LEASE_LEASES, &LeaseLeasesRequest {})
-            .await?;
+        let answer: LeaseLeasesResponse =
+            self.source.ask(&rpc::LEASE_LEASES, &LeaseLeasesRequest {}).await?;
         let there: HashSet<i64> = answer.leases.iter().map(|lease| lease.id).collect();
         let mut granted_leases = Vec::new();
         for id in there.difference(&here) {
@@ -507,12 +473,7 @@ impl Follower {
         if granted_leases.is_empty() && ended_leases.is_empty() {
             return Ok(());
         }
-        self.propose(Followed {
-            granted_leases,
-            ended_leases,
-            ..Followed::default()
-        })
-        .await
+        self.propose(Followed { granted_leases, ended_leases, ..Followed::default() }).await
     }
 
     /// Takes over users and roles when they have changed.
@@ -549,32 +510,24 @@ impl Follower {
             auth_rows(&database, &RestoredAuth::Kept).map_err(|error| unreadable(&error))
         });
         let rows = rows.await.map_err(|error| unreadable(&error))??;
-        let rows = rows
-            .into_iter()
-            .map(|(key, value): (Bytes, Bytes)| Row { key, value });
+        let rows = rows.into_iter().map(|(key, value): (Bytes, Bytes)| Row { key, value });
         self.propose(Followed {
-            users: Some(UserTable {
-                rows: rows.collect(),
-            }),
+            users: Some(UserTable { rows: rows.collect() }),
             ..Followed::default()
         })
         .await
     }
 
     pub(crate) async fn has_same_users(&self) -> Result<bool, IngestError> {
-        let there: AuthStatusResponse = self
-            .source
-            .ask(&rpc::AUTH_STATUS, &AuthStatusRequest {})
-            .await?;
+        let there: AuthStatusResponse =
+            self.source.ask(&rpc::AUTH_STATUS, &AuthStatusRequest {}).await?;
         let here = self.keyspace.auth().state();
         Ok((there.enabled, there.auth_revision) == (here.enabled, here.revision))
     }
 }
 
 fn restored(why: &str) -> IngestError {
-    IngestError::Final(format!(
-        "the followed cluster was restored from a backup: {why}"
-    ))
+    IngestError::Final(format!("the followed cluster was restored from a backup: {why}"))
 }
 
 /// Refuses a command that members could not send each other. It would hold up replication for ever.
@@ -619,10 +572,7 @@ mod tests {
 
     #[test]
     fn a_change_that_members_could_not_send_each_other_ends_the_copy() {
-        let followed = Followed {
-            events: vec![Event::default(); 3],
-            ..Followed::default()
-        };
+        let followed = Followed { events: vec![Event::default(); 3], ..Followed::default() };
         let bytes = followed.encoded_len();
         check_size(&followed, bytes).unwrap();
         let refused = check_size(&followed, bytes - 1);

@@ -108,10 +108,7 @@ impl Follower {
             if untold.is_empty() {
                 continue;
             }
-            let followed = Followed {
-                forwarded: untold.clone(),
-                ..Followed::default()
-            };
+            let followed = Followed { forwarded: untold.clone(), ..Followed::default() };
             match self.propose(followed).await {
                 Ok(()) => untold.clear(),
                 Err(error) => tracing::debug!(%error, "cannot report the forwarded writes"),

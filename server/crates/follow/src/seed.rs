@@ -81,18 +81,13 @@ pub async fn seed(source: &SourceCluster, seed: Seed<'_>) -> Result<(), SeedErro
         revision = header.revision,
         "copying the followed cluster"
     );
-    let request = AlarmRequest {
-        alarm: AlarmType::Corrupt as i32,
-        ..AlarmRequest::default()
-    };
+    let request = AlarmRequest { alarm: AlarmType::Corrupt as i32, ..AlarmRequest::default() };
     let answer: AlarmResponse = source.ask(&rpc::ALARM, &request).await?;
     if !answer.alarms.is_empty() {
         return Err(SeedError::Corrupt);
     }
     // Without room for it, this member does not start.
-    let snapshot = source
-        .save_snapshot(seed.member_directory, u64::MAX)
-        .await?;
+    let snapshot = source.save_snapshot(seed.member_directory, u64::MAX).await?;
     let revision = import_file(snapshot.path(), &seed, &header)?;
     tracing::info!(revision, took = ?started.elapsed(), "copied the followed cluster");
     Ok(())

@@ -167,10 +167,8 @@ impl SourceCluster {
     /// # Errors
     /// The source's error.
     pub async fn header_at(&self, endpoint: Option<&str>) -> Result<ResponseHeader, RequestError> {
-        let request = RangeRequest {
-            key: Bytes::from_static(MISSING_KEY),
-            ..RangeRequest::default()
-        };
+        let request =
+            RangeRequest { key: Bytes::from_static(MISSING_KEY), ..RangeRequest::default() };
         let answer = self.ask_at(endpoint, CALL_TIMEOUT, &rpc::RANGE, &request);
         let answer: RangeResponse = answer.await?;
         Ok(answer.header.unwrap_or_default())
@@ -313,10 +311,7 @@ impl SourceCluster {
             Request::Txn(request) => ask!(TXN, request, Txn: TxnResponse),
             Request::Compaction(request) => {
                 // A client that waits for free space waits for the compaction of this cluster.
-                let request = CompactionRequest {
-                    physical: false,
-                    ..request
-                };
+                let request = CompactionRequest { physical: false, ..request };
                 ask!(COMPACT, request, Compaction: CompactionResponse)
             }
             Request::LeaseGrant(request) => {
@@ -353,8 +348,7 @@ impl SourceCluster {
                     hashed_password: STANDARD.encode(&user.password_hash),
                     ..AuthUserChangePasswordRequest::default()
                 };
-                self.change_users(&rpc::USER_CHANGE_PASSWORD, &request)
-                    .await?
+                self.change_users(&rpc::USER_CHANGE_PASSWORD, &request).await?
             }
             Request::AuthUserDelete(request) => {
                 self.change_users(&rpc::USER_DELETE, &request).await?
@@ -370,12 +364,10 @@ impl SourceCluster {
                 self.change_users(&rpc::ROLE_DELETE, &request).await?
             }
             Request::AuthRoleGrantPermission(request) => {
-                self.change_users(&rpc::ROLE_GRANT_PERMISSION, &request)
-                    .await?
+                self.change_users(&rpc::ROLE_GRANT_PERMISSION, &request).await?
             }
             Request::AuthRoleRevokePermission(request) => {
-                self.change_users(&rpc::ROLE_REVOKE_PERMISSION, &request)
-                    .await?
+                self.change_users(&rpc::ROLE_REVOKE_PERMISSION, &request).await?
             }
             other => {
                 return Err(RequestError::Unknown(format!(
@@ -393,11 +385,7 @@ impl SourceCluster {
         // The answers of all of them are a header.
         let answer: AuthEnableResponse = self.ask(rpc, request).await?;
         let revision = revision_of(answer.header.as_ref());
-        let applied = AuthApplied {
-            index: 0,
-            auth_revision: 0,
-            revision,
-        };
+        let applied = AuthApplied { index: 0, auth_revision: 0, revision };
         Ok((Answer::Auth(applied), revision))
     }
 }
@@ -450,9 +438,7 @@ fn revision_of(header: Option<&ResponseHeader>) -> i64 {
 
 /// Translates an error of the source for a client.
 fn error_of(status: &Status) -> RequestError {
-    let known = EtcdError::ALL
-        .iter()
-        .find(|error| error.text() == status.message());
+    let known = EtcdError::ALL.iter().find(|error| error.text() == status.message());
     match known {
         // Clients of this cluster must not take it for a refusal of their own password.
         Some(EtcdError::AuthFailed) => RequestError::Unknown(format!(

@@ -122,9 +122,8 @@ impl Follower {
                     ));
                 }
             }
-            Err(error) => obstacles.push(format!(
-                "the members of the followed cluster are not known: {error}"
-            )),
+            Err(error) => obstacles
+                .push(format!("the members of the followed cluster are not known: {error}")),
         }
         if let Some(direct_write) = self.keyspace.state.following.last_direct_write()
             && !accepts_direct_writers
@@ -222,11 +221,8 @@ impl Follower {
     }
 
     async fn announce_busy(&self, endpoint: &str) -> Result<(), IngestError> {
-        self.propose(Followed {
-            busy_endpoint: Some(endpoint.to_owned()),
-            ..Followed::default()
-        })
-        .await
+        self.propose(Followed { busy_endpoint: Some(endpoint.to_owned()), ..Followed::default() })
+            .await
     }
 
     /// Compares the history up to a revision that both have. 0: the newest one here. `endpoint` is busy with it for long.
@@ -234,9 +230,7 @@ impl Follower {
         let endpoint = Some(endpoint);
         let ours = self.keyspace.hash_kv(revision).await;
         let ours = ours.map_err(|error| not_compared(&error))?;
-        let request = HashKvRequest {
-            revision: ours.hash_revision,
-        };
+        let request = HashKvRequest { revision: ours.hash_revision };
         // A member that lags refuses to hash what it has not applied.
         let caught_up = self.source.header_at(endpoint).await;
         caught_up.map_err(|error| not_compared(&error))?;
@@ -294,11 +288,7 @@ impl Follower {
                 false => self.fence(takeover).await,
             }
         };
-        let begin = TakeoverStep {
-            step: Step::Begin as i32,
-            takeover,
-            ..TakeoverStep::default()
-        };
+        let begin = TakeoverStep { step: Step::Begin as i32, takeover, ..TakeoverStep::default() };
         self.change_sides(begin, options.pause_max, steps).await
     }
 
@@ -334,10 +324,7 @@ impl Follower {
             },
         };
         *self.own_takeover.lock() = None;
-        outcome.map(|last_revision| TakeoverResult {
-            last_revision,
-            pause: started.elapsed(),
-        })
+        outcome.map(|last_revision| TakeoverResult { last_revision, pause: started.elapsed() })
     }
 
     /// Returns whether no other take-over has begun since this one.
@@ -351,11 +338,7 @@ impl Follower {
         let answer = self.alarms(AlarmAction::Activate, takeover, AlarmType::Corrupt);
         let header = answer.await?.header.unwrap_or_default();
         let last_revision = header.revision;
-        self.keyspace
-            .state
-            .following
-            .until_published(last_revision)
-            .await;
+        self.keyspace.state.following.until_published(last_revision).await;
         // Nothing changes there any more, so this is the last word.
         self.follow_compactions().await?;
         self.follow_leases().await?;
@@ -372,9 +355,7 @@ impl Follower {
             return Err(IngestError::Refused(why));
         }
         if !self.step(Step::End, takeover, last_revision).await? {
-            return Err(IngestError::Refused(
-                "the last revision did not come".to_owned(),
-            ));
+            return Err(IngestError::Refused("the last revision did not come".to_owned()));
         }
         Ok(last_revision)
     }
@@ -402,8 +383,7 @@ impl Follower {
         if is_alone {
             return Ok(true);
         }
-        self.alarms(AlarmAction::Deactivate, takeover, AlarmType::Corrupt)
-            .await?;
+        self.alarms(AlarmAction::Deactivate, takeover, AlarmType::Corrupt).await?;
         Ok(true)
     }
 
@@ -436,11 +416,7 @@ impl Follower {
     /// Has a step committed. Returns whether it counts.
     pub(crate) async fn propose_step(&self, step: TakeoverStep) -> Result<bool, RequestError> {
         let request = Request::TakeoverStep(step);
-        match self
-            .keyspace
-            .propose_here(request, &Credentials::None)
-            .await?
-        {
+        match self.keyspace.propose_here(request, &Credentials::None).await? {
             Answer::Takeover(counts) => Ok(counts),
             other => unreachable!("a step of a take-over was answered by {other:?}"),
         }
@@ -452,11 +428,7 @@ impl Follower {
         member_id: u64,
         alarm: AlarmType,
     ) -> Result<AlarmResponse, RequestError> {
-        let request = AlarmRequest {
-            action: action as i32,
-            member_id,
-            alarm: alarm as i32,
-        };
+        let request = AlarmRequest { action: action as i32, member_id, alarm: alarm as i32 };
         self.source.ask(&rpc::ALARM, &request).await
     }
 }

@@ -18,16 +18,12 @@ pub struct AccessRules {
 impl AccessRules {
     /// The rules of `--cors` (origins) and `--host-whitelist` (hosts). An empty list allows all.
     pub fn new(origins: &[String], hosts: &[String]) -> Self {
-        Self {
-            origins: origins.iter().cloned().collect(),
-            hosts: hosts.iter().cloned().collect(),
-        }
+        Self { origins: origins.iter().cloned().collect(), hosts: hosts.iter().cloned().collect() }
     }
 
     /// Refuses a request of a browser that was lured here.
     pub fn refusal<B>(&self, request: &Request<B>, secure: bool) -> Option<Answer> {
-        self.host_refusal(request, secure)
-            .or_else(|| self.origin_refusal(request))
+        self.host_refusal(request, secure).or_else(|| self.origin_refusal(request))
     }
 
     /// Refuses a request for a host name that is not ours: a browser that was lured by DNS
@@ -44,20 +40,15 @@ impl AccessRules {
             host,
             "refused an HTTP request for a host that --host-whitelist does not name"
         );
-        Some(answer::error(
-            StatusCode::MISDIRECTED_REQUEST,
-            &unknown_host(&host),
-        ))
+        Some(answer::error(StatusCode::MISDIRECTED_REQUEST, &unknown_host(&host)))
     }
 
     /// Refuses writes and websockets of foreign web pages: a browser sends some of them without asking, and only
     /// keeps the answers from the page.
     fn origin_refusal<B>(&self, request: &Request<B>) -> Option<Answer> {
         let origin = request.headers().get(header::ORIGIN)?;
-        let only_asks = matches!(
-            *request.method(),
-            Method::GET | Method::HEAD | Method::OPTIONS
-        ) && !request.headers().contains_key(header::UPGRADE);
+        let only_asks = matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS)
+            && !request.headers().contains_key(header::UPGRADE);
         if only_asks || self.allows_origin(origin) {
             return None;
         }
@@ -107,9 +98,7 @@ impl AccessRules {
         // The plain HTTP API lists its headers itself.
         headers
             .entry(header::ACCESS_CONTROL_ALLOW_HEADERS)
-            .or_insert(HeaderValue::from_static(
-                "accept, content-type, authorization",
-            ));
+            .or_insert(HeaderValue::from_static("accept, content-type, authorization"));
     }
 }
 

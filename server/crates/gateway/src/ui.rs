@@ -122,9 +122,7 @@ impl Ui {
             // A newer member has a newer page.
             (header::CACHE_CONTROL, "no-cache"),
         ] {
-            answer
-                .headers_mut()
-                .insert(name, HeaderValue::from_static(value));
+            answer.headers_mut().insert(name, HeaderValue::from_static(value));
         }
         Some(answer)
     }
@@ -132,11 +130,7 @@ impl Ui {
 
 /// Relative, because a proxy may serve the member below a path of its own.
 fn redirect() -> Answer {
-    let mut answer = text(
-        StatusCode::PERMANENT_REDIRECT,
-        "text/plain; charset=utf-8",
-        "",
-    );
+    let mut answer = text(StatusCode::PERMANENT_REDIRECT, "text/plain; charset=utf-8", "");
     let location = HeaderValue::from_static("ui/");
     answer.headers_mut().insert(header::LOCATION, location);
     answer

@@ -130,10 +130,7 @@ impl Default for ResponseBody {
 impl ResponseBody {
     /// The body of plain HTTP, and of a call that failed: its status is in the headers.
     pub fn plain(bytes: impl Into<Bytes>) -> Self {
-        Self::Whole {
-            bytes: bytes.into(),
-            succeeds: false,
-        }
+        Self::Whole { bytes: bytes.into(), succeeds: false }
     }
 
     /// A body that comes piece by piece.
@@ -146,10 +143,7 @@ impl ResponseBody {
     pub fn holding<T: Send + 'static>(self, held: T) -> Self {
         match self {
             Self::Whole { bytes, succeeds } => Self::Whole {
-                bytes: Bytes::from_owner(KeepingAlive {
-                    inner: bytes,
-                    _held: held,
-                }),
+                bytes: Bytes::from_owner(KeepingAlive { inner: bytes, _held: held }),
                 succeeds,
             },
             Self::Pieces(inner) => Self::pieces(KeepingAlive { inner, _held: held }),

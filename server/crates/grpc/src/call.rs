@@ -19,25 +19,18 @@ pub const GRPC_CONTENT_TYPE: HeaderValue = HeaderValue::from_static("application
 
 /// The answer to a failed call.
 pub fn failure(status: Status) -> Response<ResponseBody> {
-    status
-        .into_http::<tonic::body::Body>()
-        .map(|_| ResponseBody::default())
+    status.into_http::<tonic::body::Body>().map(|_| ResponseBody::default())
 }
 
 /// The answer to a call that succeeded: a message with its frame, and the trailers.
 pub fn success(message: Bytes) -> Response<ResponseBody> {
-    answer(ResponseBody::Whole {
-        bytes: message,
-        succeeds: true,
-    })
+    answer(ResponseBody::Whole { bytes: message, succeeds: true })
 }
 
 /// An answer of gRPC with this body.
 pub fn answer(body: ResponseBody) -> Response<ResponseBody> {
     let mut response = Response::new(body);
-    response
-        .headers_mut()
-        .insert(header::CONTENT_TYPE, GRPC_CONTENT_TYPE);
+    response.headers_mut().insert(header::CONTENT_TYPE, GRPC_CONTENT_TYPE);
     response
 }
 
@@ -103,12 +96,10 @@ pub fn message_length(received: &[u8], bytes_max: usize) -> Result<Option<usize>
     }
     match flag {
         PLAIN => Ok(Some(length)),
-        COMPRESSED => Err(Status::internal(
-            "grpc: compressed flag set with identity or empty encoding",
-        )),
-        other => Err(Status::internal(format!(
-            "grpc: received unexpected payload format {other}"
-        ))),
+        COMPRESSED => {
+            Err(Status::internal("grpc: compressed flag set with identity or empty encoding"))
+        }
+        other => Err(Status::internal(format!("grpc: received unexpected payload format {other}"))),
     }
 }
 

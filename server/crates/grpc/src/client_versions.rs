@@ -49,10 +49,7 @@ pub fn count(call_type: CallType, version: Option<&str>) {
 
 fn counters_of(version: &str) -> &'static ClientVersion {
     let find = |versions: &[&'static ClientVersion], wanted: &str| {
-        versions
-            .iter()
-            .find(|known| known.version == wanted)
-            .copied()
+        versions.iter().find(|known| known.version == wanted).copied()
     };
     if let Some(found) = find(&VERSIONS.read(), version) {
         return found;
@@ -104,11 +101,8 @@ mod tests {
             count(CallType::Unary, Some(&number.to_string()));
         }
         assert!(VERSIONS.read().len() <= VERSIONS_MAX + 1);
-        let all: u64 = VERSIONS
-            .read()
-            .iter()
-            .map(|counters| counters.unary.load(Ordering::Relaxed))
-            .sum();
+        let all: u64 =
+            VERSIONS.read().iter().map(|counters| counters.unary.load(Ordering::Relaxed)).sum();
         assert_eq!(all, 10 * VERSIONS_MAX as u64);
     }
 }

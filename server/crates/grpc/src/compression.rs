@@ -70,11 +70,7 @@ struct Unpacking {
 
 impl Unpacking {
     fn new(body: RequestBody, bytes_max: usize) -> Self {
-        Self {
-            body,
-            received: BytesMut::new(),
-            bytes_max,
-        }
+        Self { body, received: BytesMut::new(), bytes_max }
     }
 
     /// The next message in the shape of one that was never packed.
@@ -128,12 +124,9 @@ fn unpack(message: &[u8], bytes_max: usize) -> Result<Vec<u8>, Status> {
     }
     let mut bytes = Vec::new();
     // One more byte shows that the limit is exceeded; a small message can stand for a huge one.
-    decoder
-        .take(bytes_max as u64 + 1)
-        .read_to_end(&mut bytes)
-        .map_err(|error| {
-            Status::internal(format!("grpc: failed to read decompressed data: {error}"))
-        })?;
+    decoder.take(bytes_max as u64 + 1).read_to_end(&mut bytes).map_err(|error| {
+        Status::internal(format!("grpc: failed to read decompressed data: {error}"))
+    })?;
     if bytes.len() > bytes_max {
         return Err(Status::resource_exhausted(format!(
             "grpc: received message after decompression larger than max {bytes_max}"
@@ -150,10 +143,7 @@ struct Packing {
 
 impl Packing {
     fn new(body: ResponseBody) -> Self {
-        Self {
-            body,
-            received: BytesMut::new(),
-        }
+        Self { body, received: BytesMut::new() }
     }
 
     /// All whole messages that wait, packed.
@@ -212,10 +202,8 @@ mod tests {
     const BYTES_MAX: usize = 1000;
 
     async fn unpacked(body: Vec<u8>) -> Result<Bytes, String> {
-        let body = Unpacking::new(
-            RequestBody::Made(Body::new(Full::new(Bytes::from(body)))),
-            BYTES_MAX,
-        );
+        let body =
+            Unpacking::new(RequestBody::Made(Body::new(Full::new(Bytes::from(body)))), BYTES_MAX);
         let collected = body.collect().await.map_err(|error| error.to_string())?;
         Ok(collected.to_bytes())
     }
@@ -223,18 +211,10 @@ mod tests {
     #[tokio::test]
     async fn packed_and_plain_messages_come_out_plain() {
         let packed = pack(b"hello").expect("memory does not fail");
-        let body = [
-            framed(COMPRESSED, &packed),
-            framed(PLAIN, b"world"),
-            framed(PLAIN, b""),
-        ]
-        .concat();
-        let wanted = [
-            framed(PLAIN, b"hello"),
-            framed(PLAIN, b"world"),
-            framed(PLAIN, b""),
-        ]
-        .concat();
+        let body =
+            [framed(COMPRESSED, &packed), framed(PLAIN, b"world"), framed(PLAIN, b"")].concat();
+        let wanted =
+            [framed(PLAIN, b"hello"), framed(PLAIN, b"world"), framed(PLAIN, b"")].concat();
         assert_eq!(unpacked(body).await.as_deref(), Ok(&wanted[..]));
     }
 

@@ -152,9 +152,7 @@ impl HttpOptions {
         if let (Some(interval), Some(timeout)) = (options.ping_interval, options.ping_timeout)
             && interval < PING_INTERVAL_DEFAULT
         {
-            http2
-                .keep_alive_interval(interval)
-                .keep_alive_timeout(timeout);
+            http2.keep_alive_interval(interval).keep_alive_timeout(timeout);
         }
         Self {
             http1,
@@ -310,9 +308,8 @@ async fn serve_socket(
         None if !endpoint.insecure => Protocol::Tls,
         // A Unix socket, or a client that sends its first bytes one by one.
         None => {
-            let (protocol, rewound) = read_first(stream)
-                .await
-                .map_err(|error| error.to_string())?;
+            let (protocol, rewound) =
+                read_first(stream).await.map_err(|error| error.to_string())?;
             stream = rewound;
             protocol
         }
@@ -335,19 +332,15 @@ async fn serve_tls(
     let Some(tls) = &endpoint.tls else {
         return Err(format!("{remote} speaks TLS, which is not spoken here"));
     };
-    let Some(AcceptedConnection {
-        stream,
-        common_name,
-    }) = tls.accept(stream, remote).await
-    else {
+    let Some(AcceptedConnection { stream, common_name }) = tls.accept(stream, remote).await else {
         return Ok(());
     };
     let tls_mark = Some(TlsMark {
-        certificate: common_name
-            .filter(|_| endpoint.identifies_clients)
-            .map(|name| PeerCertificate {
+        certificate: common_name.filter(|_| endpoint.identifies_clients).map(|name| {
+            PeerCertificate {
                 common_name: Some(name).filter(|name| !name.is_empty()).map(Arc::from),
-            }),
+            }
+        }),
     });
     let agreed = stream.get_ref().1.alpn_protocol();
     let agreed = agreed.map(|protocol| match protocol {
@@ -357,9 +350,7 @@ async fn serve_tls(
     let stream: BoxedStream = Box::new(stream);
     let (protocol, stream) = match agreed {
         Some(protocol) => (protocol, stream),
-        None => read_first(stream)
-            .await
-            .map_err(|error| error.to_string())?,
+        None => read_first(stream).await.map_err(|error| error.to_string())?,
     };
     let remote = remote.socket_address();
     serve_http(stream, protocol, remote, tls_mark, endpoint, serving).await
@@ -395,10 +386,7 @@ async fn serve_http(
     let counts_pings =
         protocol == Protocol::Http2 && (tls_mark.is_none() || traffic == Traffic::Grpc);
     let pings = counts_pings.then(|| PingCount::new(options.ping_interval_min));
-    let open_requests = pings
-        .as_ref()
-        .map(PingCount::open_requests)
-        .unwrap_or_default();
+    let open_requests = pings.as_ref().map(PingCount::open_requests).unwrap_or_default();
     let shared = Arc::clone(serving);
     let service = service_fn(move |mut request: Request<Incoming>| {
         if let Some(tls_mark) = &tls_mark {
@@ -424,9 +412,7 @@ async fn serve_http(
         }
         // A second handshake inside TLS is nonsense, which HTTP/1.1 answers as such.
         Protocol::Http1 | Protocol::Tls => {
-            let connection = options
-                .http1
-                .serve_connection(TokioIo::new(stream), service);
+            let connection = options.http1.serve_connection(TokioIo::new(stream), service);
             let shut_down = http1::UpgradeableConnection::graceful_shutdown;
             run(connection.with_upgrades(), shut_down, draining)
                 .await

@@ -106,18 +106,14 @@ impl Counters {
     }
 
     fn finished(&self) -> u64 {
-        self.handled
-            .iter()
-            .map(|counter| counter.load(Ordering::Relaxed))
-            .sum()
+        self.handled.iter().map(|counter| counter.load(Ordering::Relaxed)).sum()
     }
 
     fn count_received(&self, messages: u64, bytes: usize) {
         if !self.is_unary() {
             self.received.fetch_add(messages, Ordering::Relaxed);
         }
-        self.received_bytes
-            .fetch_add(bytes as u64, Ordering::Relaxed);
+        self.received_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 }
 
@@ -126,13 +122,8 @@ static EXTENSIVE: AtomicBool = AtomicBool::new(false);
 
 /// Measures the durations of calls from now on.
 pub fn measure_durations(histogram_of: impl Fn(&[&str]) -> Histogram) {
-    for counters in COUNTERS
-        .iter()
-        .filter(|counters| counters.is_always_shown())
-    {
-        counters
-            .handling_seconds
-            .get_or_init(|| histogram_of(&counters.labels()));
+    for counters in COUNTERS.iter().filter(|counters| counters.is_always_shown()) {
+        counters.handling_seconds.get_or_init(|| histogram_of(&counters.labels()));
     }
     EXTENSIVE.store(true, Ordering::Relaxed);
 }
@@ -178,9 +169,7 @@ impl CountedCall {
         if !self.counters.is_unary() {
             self.counters.sent.fetch_add(messages, Ordering::Relaxed);
         }
-        self.counters
-            .sent_bytes
-            .fetch_add(bytes as u64, Ordering::Relaxed);
+        self.counters.sent_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
     /// Counts the end of a call, once.
@@ -377,11 +366,7 @@ pub fn collect(families: &mut Families) {
     };
     by_method("grpc_server_started_total", &|rpc| load(&rpc.started));
     by_method("grpc_server_msg_received_total", &|rpc| {
-        load(if rpc.is_unary() {
-            &rpc.started
-        } else {
-            &rpc.received
-        })
+        load(if rpc.is_unary() { &rpc.started } else { &rpc.received })
     });
     by_method("grpc_server_msg_sent_total", &|rpc| match rpc.is_unary() {
         true => rpc.finished(),
@@ -399,14 +384,8 @@ pub fn collect(families: &mut Families) {
     let sum = |counter: fn(&Counters) -> &AtomicU64| {
         COUNTERS.iter().map(|rpc| load(counter(rpc))).sum::<u64>() as f64
     };
-    families.add(
-        "etcd_network_client_grpc_received_bytes_total",
-        sum(|rpc| &rpc.received_bytes),
-    );
-    families.add(
-        "etcd_network_client_grpc_sent_bytes_total",
-        sum(|rpc| &rpc.sent_bytes),
-    );
+    families.add("etcd_network_client_grpc_received_bytes_total", sum(|rpc| &rpc.received_bytes));
+    families.add("etcd_network_client_grpc_sent_bytes_total", sum(|rpc| &rpc.sent_bytes));
 }
 
 #[cfg(test)]
@@ -442,9 +421,6 @@ mod tests {
         drop(call);
         let counters = Counters::of(&rpc::WATCH);
         let count = |code: Code| counters.handled[code as usize].load(Ordering::Relaxed);
-        assert_eq!(
-            (count(Code::Cancelled), count(Code::Ok), counters.finished()),
-            (1, 1, 2)
-        );
+        assert_eq!((count(Code::Cancelled), count(Code::Ok), counters.finished()), (1, 1, 2));
     }
 }

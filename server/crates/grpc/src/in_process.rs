@@ -39,11 +39,7 @@ pub struct Caller<S> {
 impl<S: Callee> Caller<S> {
     /// Calls with these headers as gRPC metadata, and the data of the connection about the client.
     pub fn new(services: S, headers: HeaderMap, extensions: Extensions) -> Self {
-        Self {
-            services,
-            headers,
-            extensions,
-        }
+        Self { services, headers, extensions }
     }
 
     /// Calls with the credentials of a client's request and nothing else of it.
@@ -79,10 +75,9 @@ impl<S: Callee> Caller<S> {
         *request.uri_mut() = path.parse().expect("the path of a gRPC method is a URI");
         *request.headers_mut() = self.headers.clone();
         *request.extensions_mut() = self.extensions.clone();
-        request.headers_mut().insert(
-            header::CONTENT_TYPE,
-            HeaderValue::from_static("application/grpc"),
-        );
+        request
+            .headers_mut()
+            .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
         Answers::new(self.services.answer(request).await)
     }
 }
@@ -172,8 +167,7 @@ impl Stream for Answers {
 
 /// A body of frames that come from a stream.
 pub fn streamed(frames: impl Stream<Item = Bytes> + Send + 'static) -> Body {
-    let frames = futures::StreamExt::map(frames, |frame| {
-        Ok::<_, Status>(http_body::Frame::data(frame))
-    });
+    let frames =
+        futures::StreamExt::map(frames, |frame| Ok::<_, Status>(http_body::Frame::data(frame)));
     Body::new(http_body_util::StreamBody::new(frames).boxed_unsync())
 }

@@ -16,9 +16,5 @@ pub fn start() {
 
 /// The answer to every request: 501, and how to get a program with profiles.
 pub async fn answer(_profile: &str, _query: &str) -> Answer {
-    text(
-        StatusCode::NOT_IMPLEMENTED,
-        PLAIN_TEXT,
-        format!("{ADVICE}\n"),
-    )
+    text(StatusCode::NOT_IMPLEMENTED, PLAIN_TEXT, format!("{ADVICE}\n"))
 }

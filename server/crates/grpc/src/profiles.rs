@@ -33,11 +33,9 @@ pub async fn answer(profile: &str, query: &str) -> Answer {
         "profile" => cpu_profile(query).await,
         "heap" => heap_profile("heap", View::Live).await,
         "allocs" => heap_profile("allocs", View::Taken).await,
-        "goroutine" | "threadcreate" | "block" | "mutex" | "trace" | "symbol" => text(
-            StatusCode::NOT_IMPLEMENTED,
-            PLAIN_TEXT,
-            "only a Go program has this profile\n",
-        ),
+        "goroutine" | "threadcreate" | "block" | "mutex" | "trace" | "symbol" => {
+            text(StatusCode::NOT_IMPLEMENTED, PLAIN_TEXT, "only a Go program has this profile\n")
+        }
         _ => not_found(),
     }
 }
@@ -51,11 +49,7 @@ async fn cpu_profile(query: &str) -> Answer {
         .min(PROFILE_SECONDS_MAX);
     match profile::cpu_profile(Duration::from_secs(seconds)).await {
         Ok(encoded) => attachment("profile", encoded),
-        Err(error) => text(
-            StatusCode::INTERNAL_SERVER_ERROR,
-            PLAIN_TEXT,
-            format!("{error}\n"),
-        ),
+        Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, PLAIN_TEXT, format!("{error}\n")),
     }
 }
 
@@ -73,9 +67,7 @@ async fn heap_profile(name: &'static str, view: View) -> Answer {
 fn attachment(name: &'static str, encoded: Vec<u8>) -> Answer {
     let mut answer = text(StatusCode::OK, "application/octet-stream", encoded);
     if let Ok(file) = format!("attachment; filename=\"{name}\"").parse() {
-        answer
-            .headers_mut()
-            .insert(header::CONTENT_DISPOSITION, file);
+        answer.headers_mut().insert(header::CONTENT_DISPOSITION, file);
     }
     answer
 }

@@ -64,10 +64,7 @@ pub fn not_grpc<B>(request: &Request<B>) -> Response<ResponseBody> {
         .and_then(|value| value.to_str().ok())
         .unwrap_or_default();
     let text = format!("invalid gRPC request content-type {content_type:?}");
-    early(
-        StatusCode::UNSUPPORTED_MEDIA_TYPE,
-        Status::invalid_argument(text),
-    )
+    early(StatusCode::UNSUPPORTED_MEDIA_TYPE, Status::invalid_argument(text))
 }
 
 fn early(code: StatusCode, status: Status) -> Response<ResponseBody> {
@@ -81,16 +78,10 @@ fn parse(value: &[u8]) -> Result<Duration, String> {
     let text = String::from_utf8_lossy(value);
     let quoted = || format!("{text:?}");
     if value.len() < 2 {
-        return Err(format!(
-            "transport: timeout string is too short: {}",
-            quoted()
-        ));
+        return Err(format!("transport: timeout string is too short: {}", quoted()));
     }
     if value.len() > TIMEOUT_DIGITS_MAX + 1 {
-        return Err(format!(
-            "transport: timeout string is too long: {}",
-            quoted()
-        ));
+        return Err(format!("transport: timeout string is too long: {}", quoted()));
     }
     let (digits, unit) = value.split_at(value.len() - 1);
     let unit: fn(u64) -> Duration = match unit {
@@ -101,19 +92,14 @@ fn parse(value: &[u8]) -> Result<Duration, String> {
         b"u" => Duration::from_micros,
         b"n" => Duration::from_nanos,
         _ => {
-            return Err(format!(
-                "transport: timeout unit is not recognized: {}",
-                quoted()
-            ));
+            return Err(format!("transport: timeout unit is not recognized: {}", quoted()));
         }
     };
     let digits = String::from_utf8_lossy(digits);
     match digits.parse::<u64>() {
         // Rust's parser takes a sign that Go's does not.
         Ok(number) if !digits.starts_with('+') => Ok(unit(number)),
-        Ok(_) | Err(_) => Err(format!(
-            "strconv.ParseUint: parsing {digits:?}: invalid syntax"
-        )),
+        Ok(_) | Err(_) => Err(format!("strconv.ParseUint: parsing {digits:?}: invalid syntax")),
     }
 }
 
@@ -132,28 +118,12 @@ mod tests {
             ("0u", Ok(Duration::ZERO)),
             ("n", Err("transport: timeout string is too short: \"n\"")),
             ("", Err("transport: timeout string is too short: \"\"")),
-            (
-                "123456789n",
-                Err("transport: timeout string is too long: \"123456789n\""),
-            ),
-            (
-                "10",
-                Err("transport: timeout unit is not recognized: \"10\""),
-            ),
-            (
-                "-1S",
-                Err("strconv.ParseUint: parsing \"-1\": invalid syntax"),
-            ),
-            (
-                "+1S",
-                Err("strconv.ParseUint: parsing \"+1\": invalid syntax"),
-            ),
+            ("123456789n", Err("transport: timeout string is too long: \"123456789n\"")),
+            ("10", Err("transport: timeout unit is not recognized: \"10\"")),
+            ("-1S", Err("strconv.ParseUint: parsing \"-1\": invalid syntax")),
+            ("+1S", Err("strconv.ParseUint: parsing \"+1\": invalid syntax")),
         ] {
-            assert_eq!(
-                parse(text.as_bytes()),
-                expected.map_err(str::to_owned),
-                "{text}"
-            );
+            assert_eq!(parse(text.as_bytes()), expected.map_err(str::to_owned), "{text}");
         }
     }
 }

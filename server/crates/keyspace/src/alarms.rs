@@ -197,11 +197,7 @@ mod tests {
     use super::*;
 
     fn request(action: AlarmAction, alarm: AlarmType, member_id: u64) -> AlarmRequest {
-        AlarmRequest {
-            action: action as i32,
-            member_id,
-            alarm: alarm as i32,
-        }
+        AlarmRequest { action: action as i32, member_id, alarm: alarm as i32 }
     }
 
     #[test]
@@ -222,22 +218,11 @@ mod tests {
         assert_eq!(loaded.list(0), alarms.list(0));
         assert!(loaded.is_full() && loaded.is_corrupt());
         let lower = |alarm, member| request(AlarmAction::Deactivate, alarm, member);
-        assert_eq!(
-            loaded.apply(&mut applier, &lower(AlarmType::Nospace, 2)),
-            []
-        );
-        assert_eq!(
-            loaded
-                .apply(&mut applier, &lower(AlarmType::Corrupt, 2))
-                .len(),
-            1
-        );
+        assert_eq!(loaded.apply(&mut applier, &lower(AlarmType::Nospace, 2)), []);
+        assert_eq!(loaded.apply(&mut applier, &lower(AlarmType::Corrupt, 2)).len(), 1);
         assert!(!loaded.is_corrupt() && loaded.is_full());
         applier.commit().expect("commits");
-        assert_eq!(
-            Alarms::load(&reader).expect("loads").list(0),
-            loaded.list(0)
-        );
+        assert_eq!(Alarms::load(&reader).expect("loads").list(0), loaded.list(0));
     }
 
     #[test]
@@ -270,23 +255,14 @@ mod tests {
         for refused in [put(), grant(), put_txn(), delete(), compact(), empty_txn()] {
             assert_eq!(alarms.refusal(&refused), Some(EtcdError::Corrupt));
         }
-        assert_eq!(
-            alarms.refusal(&Request::Alarm(AlarmRequest::default())),
-            None
-        );
+        assert_eq!(alarms.refusal(&Request::Alarm(AlarmRequest::default())), None);
     }
 
     #[test]
     fn the_text_is_etcds() {
-        let alarm = AlarmMember {
-            member_id: 7,
-            alarm: AlarmType::Nospace as i32,
-        };
+        let alarm = AlarmMember { member_id: 7, alarm: AlarmType::Nospace as i32 };
         assert_eq!(text(&alarm), "memberID:7 alarm:NOSPACE");
-        let whole_cluster = AlarmMember {
-            member_id: 0,
-            alarm: AlarmType::Corrupt as i32,
-        };
+        let whole_cluster = AlarmMember { member_id: 0, alarm: AlarmType::Corrupt as i32 };
         assert_eq!(text(&whole_cluster), "alarm:CORRUPT");
     }
 }

@@ -231,9 +231,7 @@ impl Keyspace {
             return self.propose(request, &Credentials::None).await;
         }
         // etcd sends the question through its log; waiting for what was committed sees the same.
-        self.replication
-            .linearize_as_proposal(RequestKind::Alarm)
-            .await?;
+        self.replication.linearize_as_proposal(RequestKind::Alarm).await?;
         Ok(self.state.alarms.list(request.alarm))
     }
 
@@ -301,10 +299,7 @@ pub fn steps(request: Request) -> Vec<Request> {
                 name: user.name.clone(),
                 password_hash: user.password_hash.clone(),
             };
-            vec![
-                Request::AuthUserAdd(user),
-                Request::AuthUserChangePassword(password),
-            ]
+            vec![Request::AuthUserAdd(user), Request::AuthUserChangePassword(password)]
         }
         other => vec![other],
     }

@@ -185,10 +185,7 @@ async fn run_by_revision(keyspace: &Keyspace, retention: i64) {
 }
 
 async fn compact(keyspace: &Keyspace, revision: i64) -> Result<(), RequestError> {
-    let request = Request::Compaction(CompactionRequest {
-        revision,
-        physical: false,
-    });
+    let request = Request::Compaction(CompactionRequest { revision, physical: false });
     match keyspace.maintain(request).await {
         // Another compaction went further already.
         Ok(_) | Err(RequestError::Etcd(EtcdError::Compacted)) => Ok(()),
@@ -222,10 +219,7 @@ mod tests {
     #[test]
     fn a_short_period_compacts_once_in_each_to_the_revision_of_one_ago() {
         // Ten looks are a period: after the tenth the oldest look is the first.
-        assert_eq!(
-            compactions(10 * MINUTE, 40),
-            [(10, 1), (20, 10), (30, 20), (40, 30)]
-        );
+        assert_eq!(compactions(10 * MINUTE, 40), [(10, 1), (20, 10), (30, 20), (40, 30)]);
     }
 
     #[test]

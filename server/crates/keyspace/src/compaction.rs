@@ -98,13 +98,7 @@ impl Compaction {
             }
             let hash = reader.hash_of_compaction(compact_revision, revision)?;
             let mut hashes = self.hashes.lock();
-            hashes.insert(
-                revision,
-                CompactionHash {
-                    hash,
-                    compact_revision,
-                },
-            );
+            hashes.insert(revision, CompactionHash { hash, compact_revision });
             if hashes.len() > HASHES_MAX {
                 hashes.pop_first();
             }
@@ -171,8 +165,7 @@ impl Compaction {
                         .compaction_total_milliseconds
                         .observe(started.elapsed().as_millis() as f64);
                     METRICS.compaction_last.set(seconds_since_1970());
-                    self.finished
-                        .send_replace(reader.finished_compact_revision());
+                    self.finished.send_replace(reader.finished_compact_revision());
                     break;
                 }
                 if !self.wait(Some(pause)) {

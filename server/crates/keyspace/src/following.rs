@@ -40,10 +40,7 @@ const FOLLOWING_ROW: &[u8] = b"server/following";
 
 /// The row of a copy that was just made of a cluster with this Raft term.
 pub fn first_row(term: u64) -> (Bytes, Bytes) {
-    let record = Record {
-        term,
-        ..Record::default()
-    };
+    let record = Record { term, ..Record::default() };
     let row = Bytes::from_static(FOLLOWING_ROW);
     (row, record.encode_to_vec().into())
 }
@@ -112,10 +109,7 @@ impl Following {
 
     fn replace(&self, record: Option<Record>) {
         let follows = record.as_ref().is_some_and(decides_there);
-        let is_alone = matches!(
-            record.as_ref().map(Record::stage),
-            None | Some(Stage::Alone)
-        );
+        let is_alone = matches!(record.as_ref().map(Record::stage), None | Some(Stage::Alone));
         self.record.store(Arc::new(record));
         self.follows.store(follows, Ordering::Release);
         self.is_alone.store(is_alone, Ordering::Release);
@@ -131,8 +125,7 @@ impl Following {
     /// Looks whether the word of the leader still counts. To be called from time to time.
     pub fn check_pace(&self) {
         let record = self.record.load();
-        self.pace
-            .judge(record.as_ref().as_ref(), std::time::Instant::now());
+        self.pace.judge(record.as_ref().as_ref(), std::time::Instant::now());
     }
 
     /// Members that offer to lead, because they reach the other cluster.
@@ -202,8 +195,7 @@ impl Following {
             true => revision,
             false => record.last_revision,
         };
-        self.published
-            .send_if_modified(|published| std::mem::replace(published, seen) != seen);
+        self.published.send_if_modified(|published| std::mem::replace(published, seen) != seen);
     }
 
     /// Waits until readers see a revision of the followed cluster. False: it will never come, because this cluster is authoritative now.
@@ -247,10 +239,7 @@ impl Following {
         };
         if *is_final && let Some(record) = self.record() {
             let final_problem = problem.clone();
-            let record = Record {
-                final_problem,
-                ..record
-            };
+            let record = Record { final_problem, ..record };
             self.write(applier, record);
         } else if Some(index) > self.replayed {
             self.pace.hear(problem.clone(), std::time::Instant::now());
@@ -263,10 +252,7 @@ impl Following {
         if let Some(record) = self.record()
             && record.repeated_users != repeated_users
         {
-            let record = Record {
-                repeated_users,
-                ..record
-            };
+            let record = Record { repeated_users, ..record };
             self.write(applier, record);
         }
     }
@@ -285,10 +271,7 @@ impl Following {
         let mut record = match self.record() {
             Some(record) => record,
             // Also a cluster that has never followed another one can begin to.
-            None if step.gives_back => Record {
-                stage: Stage::Alone as i32,
-                ..Record::default()
-            },
+            None if step.gives_back => Record { stage: Stage::Alone as i32, ..Record::default() },
             None => return false,
         };
         let is_next = match (record.stage(), step.step()) {
@@ -355,10 +338,7 @@ fn decides_there(record: &Record) -> bool {
 
 /// Whether a request is decided by the followed cluster. A token is given here, where the password was checked.
 pub(crate) fn is_for_followed_cluster(request: &Request) -> bool {
-    !matches!(
-        request,
-        Request::Authenticate(_) | Request::Followed(_) | Request::TakeoverStep(_)
-    )
+    !matches!(request, Request::Authenticate(_) | Request::Followed(_) | Request::TakeoverStep(_))
 }
 
 impl Keyspace {
@@ -371,9 +351,7 @@ impl Keyspace {
         let following = &self.state.following;
         let mut standstill = following.pace.watch();
         let ended = standstill.wait_for(|standstill| {
-            standstill
-                .as_ref()
-                .is_none_or(|standstill| standstill.is_final)
+            standstill.as_ref().is_none_or(|standstill| standstill.is_final)
         });
         // Whatever ended, the reason is known.
         let _ = tokio::time::timeout(self.replication.request_timeout(), ended).await;

@@ -180,9 +180,7 @@ impl Keyspace {
         proposal: P,
         credentials: &Credentials,
     ) -> Result<P::Answer, RequestError> {
-        self.execute(proposal.into_request(), credentials)
-            .await
-            .map(P::read)
+        self.execute(proposal.into_request(), credentials).await.map(P::read)
     }
 
     /// Has a request committed in the log of this cluster.
@@ -204,9 +202,7 @@ impl Keyspace {
         let kind = metrics::request_kind(&request);
         let started = Instant::now();
         let result = self.submit(request, credentials, started).await;
-        METRICS
-            .request_duration
-            .observe(kind, result.is_ok(), started.elapsed().as_secs_f64());
+        METRICS.request_duration.observe(kind, result.is_ok(), started.elapsed().as_secs_f64());
         Ok(result??)
     }
 
@@ -222,9 +218,7 @@ impl Keyspace {
             None => ("", 0),
         };
         let answer = self.state.answers.register();
-        let command = self
-            .replication
-            .encode(request, &answer, username, auth_revision)?;
+        let command = self.replication.encode(request, &answer, username, auth_revision)?;
         self.replication.submit(command, answer, started).await
     }
 
@@ -256,8 +250,7 @@ impl Keyspace {
     /// # Errors
     /// As [`Keyspace::propose`].
     pub async fn raise_no_space(&self) -> Result<(), RequestError> {
-        self.raise_alarm(AlarmType::Nospace, self.replication.member_id)
-            .await
+        self.raise_alarm(AlarmType::Nospace, self.replication.member_id).await
     }
 
     /// Raises an alarm for a member (0: the whole cluster) unless it is raised.

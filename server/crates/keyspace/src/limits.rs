@@ -56,20 +56,12 @@ impl ClientLimits {
     }
 
     fn with(max: [u64; RESOURCES]) -> Self {
-        Self {
-            max,
-            used: Mutex::default(),
-        }
+        Self { max, used: Mutex::default() }
     }
 
     /// A reservation of nothing yet.
     pub fn reservation(self: &Arc<Self>, client: ClientKey, resource: Resource) -> Reservation {
-        Reservation {
-            limits: Arc::clone(self),
-            client,
-            resource,
-            amount: 0,
-        }
+        Reservation { limits: Arc::clone(self), client, resource, amount: 0 }
     }
 
     /// Takes so much of a resource.
@@ -113,10 +105,7 @@ impl Reservation {
         let own = used.entry(self.client.clone()).or_default();
         if own[resource] > 0 && own[resource].saturating_add(amount) > max {
             drop(used);
-            METRICS
-                .client_limit_refusals
-                .with_label_values(&[RESOURCE_NAMES[resource]])
-                .inc();
+            METRICS.client_limit_refusals.with_label_values(&[RESOURCE_NAMES[resource]]).inc();
             return Err(EtcdError::RequestTooManyRequests);
         }
         own[resource] += amount;
@@ -188,10 +177,7 @@ impl ListBudget {
         let bytes = keys.saturating_mul(learnt.max(bytes_per_key));
         let wanted = kib(bytes).clamp(1, self.max_kib);
         // The semaphore is never closed.
-        Arc::clone(&self.free_kib)
-            .acquire_many_owned(wanted)
-            .await
-            .ok()
+        Arc::clone(&self.free_kib).acquire_many_owned(wanted).await.ok()
     }
 
     /// Sets a reservation to what the list turned out to be, as far as there is room, and improves the next estimate.
@@ -201,10 +187,7 @@ impl ListBudget {
             let now = (before * 3 + each.max(1)).div_ceil(4);
             self.bytes_per_key.store(now, Ordering::Relaxed);
         }
-        let (has, needs) = (
-            reservation.num_permits(),
-            kib(bytes).clamp(1, self.max_kib) as usize,
-        );
+        let (has, needs) = (reservation.num_permits(), kib(bytes).clamp(1, self.max_kib) as usize);
         if has > needs {
             drop(reservation.split(has - needs));
         } else if let Ok(more) = u32::try_from(needs - has)
@@ -231,28 +214,18 @@ mod tests {
         watches.grow(1).expect("the first");
         watches.grow(1).expect("the second");
         assert_eq!(watches.grow(1), Err(EtcdError::RequestTooManyRequests));
-        limits
-            .reserve(&two, Resource::Watches, 1)
-            .expect("another client");
+        limits.reserve(&two, Resource::Watches, 1).expect("another client");
         watches.shrink(1);
         watches.grow(1).expect("one was given back");
         drop(watches);
         assert!(limits.used.lock().is_empty());
         // No limit for streams.
-        let _streams = limits
-            .reserve(&one, Resource::Streams, 1000)
-            .expect("no limit");
+        let _streams = limits.reserve(&one, Resource::Streams, 1000).expect("no limit");
         // A request that is too large by itself passes alone.
-        let large = limits
-            .reserve(&one, Resource::Bytes, 500)
-            .expect("nothing else");
-        limits
-            .reserve(&one, Resource::Bytes, 1)
-            .expect_err("something else");
+        let large = limits.reserve(&one, Resource::Bytes, 500).expect("nothing else");
+        limits.reserve(&one, Resource::Bytes, 1).expect_err("something else");
         drop(large);
-        limits
-            .reserve(&one, Resource::Bytes, 1)
-            .expect("free again");
+        limits.reserve(&one, Resource::Bytes, 1).expect("free again");
     }
 
     #[tokio::test]

@@ -36,18 +36,12 @@ mod tests {
     use super::*;
 
     fn operation(request: request_op::Request) -> RequestOp {
-        RequestOp {
-            request: Some(request),
-        }
+        RequestOp { request: Some(request) }
     }
 
     #[test]
     fn costs_are_etcds() {
-        let put = PutRequest {
-            key: "key".into(),
-            value: "value".into(),
-            ..PutRequest::default()
-        };
+        let put = PutRequest { key: "key".into(), value: "value".into(), ..PutRequest::default() };
         assert_eq!(put_cost(&put), 264);
         assert_eq!(txn_cost(&TxnRequest::default()), 0);
         let read = operation(request_op::Request::RequestRange(RangeRequest::default()));

@@ -45,14 +45,7 @@ pub fn warn_of_range(
     let request = text_of("etcdserverpb.RangeRequest", request);
     let (count, size) = (response.kvs.len(), response.encoded_len());
     let response = format!("range_response_count:{count} size:{size}");
-    warn(
-        took,
-        expected,
-        "read-only range ",
-        &request,
-        &response,
-        None,
-    );
+    warn(took, expected, "read-only range ", &request, &response, None);
 }
 
 /// Logs a transaction that only reads and took longer than `expected`.
@@ -105,10 +98,7 @@ impl Excerpt {
             None => request,
             Some(start) => Bytes::copy_from_slice(start),
         };
-        Self {
-            start,
-            request_bytes,
-        }
+        Self { start, request_bytes }
     }
 }
 
@@ -122,10 +112,8 @@ pub fn warn_of_unary<A: Message + 'static>(
     request: Option<&Excerpt>,
     answer: Option<&A>,
 ) {
-    let remote = remote.map_or_else(
-        || "No remote client info.".to_owned(),
-        |address| address.to_string(),
-    );
+    let remote =
+        remote.map_or_else(|| "No remote client info.".to_owned(), |address| address.to_string());
     let started = SystemTime::now().checked_sub(took);
     let [request_count, response_count] = answer.map_or([-1; 2], |answer| counts(answer));
     let content = request.and_then(|request| {
@@ -252,9 +240,7 @@ mod tests {
                 target_union: Some(TargetUnion::Value("secret".into())),
                 ..Compare::default()
             }],
-            success: vec![RequestOp {
-                request: Some(Operation::RequestPut(put(b"secret"))),
-            }],
+            success: vec![RequestOp { request: Some(Operation::RequestPut(put(b"secret"))) }],
             ..TxnRequest::default()
         };
         let command = Command {
@@ -282,10 +268,7 @@ mod tests {
 
     #[test]
     fn answers_are_counted_as_by_etcd() {
-        let range = RangeResponse {
-            count: 3,
-            ..RangeResponse::default()
-        };
+        let range = RangeResponse { count: 3, ..RangeResponse::default() };
         assert_eq!(counts(&range), [0, 3]);
         assert_eq!(counts(&PutResponse::default()), [1, 0]);
     }
@@ -293,12 +276,7 @@ mod tests {
     #[test]
     fn every_kind_of_read_has_a_text() {
         let took = Duration::from_secs(1);
-        warn_of_range(
-            took,
-            took,
-            &RangeRequest::default(),
-            &RangeResponse::default(),
-        );
+        warn_of_range(took, took, &RangeRequest::default(), &RangeResponse::default());
         warn_of_read_only_txn(took, took, &TxnRequest::default(), &TxnResponse::default());
     }
 }

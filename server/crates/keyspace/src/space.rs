@@ -16,10 +16,7 @@ pub struct SpaceGauge {
 impl SpaceGauge {
     /// A gauge for a quota in bytes; `None`: no limit.
     pub fn new(quota_bytes: Option<u64>) -> Self {
-        Self {
-            quota_bytes,
-            ..Self::default()
-        }
+        Self { quota_bytes, ..Self::default() }
     }
 
     /// The quota in bytes. `None`: no limit.

@@ -115,8 +115,7 @@ impl State {
     /// The body of the compaction thread; see [`Compaction::run`].
     pub fn run_compaction(&self, batch_revisions: usize, pause: Duration, fatal: impl Fn(String)) {
         let (reader, note_size) = (|| self.reader(), || self.note_size());
-        self.compaction
-            .run(reader, note_size, batch_revisions, pause, fatal);
+        self.compaction.run(reader, note_size, batch_revisions, pause, fatal);
     }
 
     /// Brings the gauge of the quota up to date. To be called after a change of the logical size.
@@ -206,9 +205,7 @@ impl<'a> Batch<'a> {
         let applied = self.apply(command, term, index)?;
         let revision = self.applier.compact_revision();
         if revision != self.last_compaction {
-            self.state
-                .compaction
-                .announce(self.last_compaction, revision);
+            self.state.compaction.announce(self.last_compaction, revision);
             self.last_compaction = revision;
             self.compacts = true;
         }
@@ -307,9 +304,7 @@ impl<'a> Batch<'a> {
     pub fn commit(mut self) -> Result<Changed<'a>, EngineError> {
         let started = Instant::now();
         let committed = self.applier.commit()?;
-        METRICS
-            .engine_commit
-            .observe(started.elapsed().as_secs_f64());
+        METRICS.engine_commit.observe(started.elapsed().as_secs_f64());
         if committed.counted_anew {
             tracing::warn!(
                 revision = committed.revision,
@@ -340,13 +335,7 @@ pub struct Changed<'a> {
 impl Changed<'_> {
     /// Shows the change to readers and watches, and answers the requests.
     pub fn publish(self) {
-        let Self {
-            state,
-            committed,
-            auth,
-            compacts,
-            answers,
-        } = self;
+        let Self { state, committed, auth, compacts, answers } = self;
         state.auth.publish(auth);
         state.note_size();
         let grew = !committed.events.is_empty() || !committed.lease_changes.is_empty();
@@ -383,9 +372,6 @@ fn open_store(
     engine: SharedEngine,
     counters: &Arc<StoreCounters>,
 ) -> Result<(Applier, Reader), EngineError> {
-    let options = StoreOptions {
-        counters: Arc::clone(counters),
-        ..StoreOptions::default()
-    };
+    let options = StoreOptions { counters: Arc::clone(counters), ..StoreOptions::default() };
     metastore_store::open(engine, options)
 }

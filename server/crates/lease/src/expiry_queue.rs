@@ -123,11 +123,7 @@ struct Lease {
 
 impl Lease {
     fn time_to_live(&self) -> Duration {
-        let seconds = if self.remaining_ttl > 0 {
-            self.remaining_ttl
-        } else {
-            self.granted_ttl
-        };
+        let seconds = if self.remaining_ttl > 0 { self.remaining_ttl } else { self.granted_ttl };
         Duration::from_secs(seconds.try_into().unwrap_or(0))
     }
 }
@@ -202,11 +198,7 @@ impl ExpiryQueue {
     /// earlier).
     pub fn grant(&mut self, id: i64, ttl: i64, now: Duration) {
         self.revoke(id);
-        let state = LeaseState {
-            id,
-            granted_ttl: ttl,
-            remaining_ttl: 0,
-        };
+        let state = LeaseState { id, granted_ttl: ttl, remaining_ttl: 0 };
         self.insert(state, now);
         if self.primary {
             self.schedule_expiry(id);
@@ -232,9 +224,7 @@ impl ExpiryQueue {
         // The take-over may have given it more than one TTL; a renewal must not take that back,
         // because TimeToLive may have shown it to the client.
         lease.deadline = lease.deadline.max(now + lease.time_to_live());
-        Ok(Renewal::Renewed {
-            ttl: lease.granted_ttl,
-        })
+        Ok(Renewal::Renewed { ttl: lease.granted_ttl })
     }
 
     /// A lease was revoked, by a client or because it ended. Unknown ids are ignored.
@@ -257,11 +247,7 @@ impl ExpiryQueue {
             // The entry at the retry time becomes stale, so that there is still one per lease.
             lease.generation = self.next_generation;
             self.next_generation += 1;
-            self.expiries.push(Reverse(Entry {
-                at: now,
-                id,
-                generation: lease.generation,
-            }));
+            self.expiries.push(Reverse(Entry { at: now, id, generation: lease.generation }));
             self.drop_stale_entries();
         }
     }
@@ -312,11 +298,7 @@ impl ExpiryQueue {
         for (deadline, id) in order {
             let lease = self.leases.get_mut(&id).expect("ids come from this map");
             lease.deadline = deadline;
-            entries.push(Reverse(Entry {
-                at: deadline,
-                id,
-                generation: lease.generation,
-            }));
+            entries.push(Reverse(Entry { at: deadline, id, generation: lease.generation }));
         }
         self.expiries = BinaryHeap::from(entries);
         if self.options.checkpoints {
@@ -359,10 +341,8 @@ impl ExpiryQueue {
             if entry.at > now || due.len() == limit {
                 break;
             }
-            let Some(lease) = self
-                .leases
-                .get_mut(&entry.id)
-                .filter(|lease| lease.generation == entry.generation)
+            let Some(lease) =
+                self.leases.get_mut(&entry.id).filter(|lease| lease.generation == entry.generation)
             else {
                 self.expiries.pop();
                 continue;
@@ -408,10 +388,8 @@ impl ExpiryQueue {
                 break;
             }
             self.checkpoints.pop();
-            let Some(lease) = self
-                .leases
-                .get_mut(&entry.id)
-                .filter(|lease| lease.generation == entry.generation)
+            let Some(lease) =
+                self.leases.get_mut(&entry.id).filter(|lease| lease.generation == entry.generation)
             else {
                 continue;
             };
@@ -421,10 +399,7 @@ impl ExpiryQueue {
             }
             let remaining_ttl = ceil_seconds(lease.deadline - now);
             if remaining_ttl < lease.granted_ttl {
-                due.push(DueCheckpoint {
-                    id: entry.id,
-                    remaining_ttl,
-                });
+                due.push(DueCheckpoint { id: entry.id, remaining_ttl });
             }
             // Not only when the checkpoint was applied: a lost proposal must not end the series.
             self.schedule_checkpoint(entry.id, now);
@@ -453,11 +428,7 @@ impl ExpiryQueue {
             .leases
             .iter()
             .map(|(id, lease)| {
-                let deadline = if self.primary {
-                    lease.deadline
-                } else {
-                    Duration::ZERO
-                };
+                let deadline = if self.primary { lease.deadline } else { Duration::ZERO };
                 (deadline, *id)
             })
             .collect();
@@ -503,11 +474,7 @@ impl ExpiryQueue {
 
     fn schedule_expiry(&mut self, id: i64) {
         let lease = &self.leases[&id];
-        self.expiries.push(Reverse(Entry {
-            at: lease.deadline,
-            id,
-            generation: lease.generation,
-        }));
+        self.expiries.push(Reverse(Entry { at: lease.deadline, id, generation: lease.generation }));
     }
 
     fn schedule_checkpoint(&mut self, id: i64, now: Duration) {
@@ -545,9 +512,7 @@ impl ExpiryQueue {
         for heap in [&mut self.expiries, &mut self.checkpoints] {
             if heap.len() > bound {
                 heap.retain(|Reverse(entry)| {
-                    leases
-                        .get(&entry.id)
-                        .is_some_and(|lease| lease.generation == entry.generation)
+                    leases.get(&entry.id).is_some_and(|lease| lease.generation == entry.generation)
                 });
             }
         }
@@ -642,16 +607,8 @@ mod tests {
     fn a_new_leader_gives_every_lease_its_ttl_and_an_election_timeout() {
         let mut queue = ExpiryQueue::new(ExpiryOptions::default());
         queue.load([
-            LeaseState {
-                id: 1,
-                granted_ttl: 10,
-                remaining_ttl: 0,
-            },
-            LeaseState {
-                id: 2,
-                granted_ttl: 1000,
-                remaining_ttl: 20,
-            },
+            LeaseState { id: 1, granted_ttl: 10, remaining_ttl: 0 },
+            LeaseState { id: 2, granted_ttl: 1000, remaining_ttl: 20 },
         ]);
         queue.promote(seconds(50), EXTEND);
         let remaining = |id| queue.remaining(id, seconds(50)).map(|it| it.remaining);
@@ -664,17 +621,10 @@ mod tests {
     #[test]
     fn a_new_leader_spreads_a_pile_of_leases() {
         let mut queue = ExpiryQueue::new(ExpiryOptions::default());
-        queue.load((0..10_000).map(|id| LeaseState {
-            id,
-            granted_ttl: 60,
-            remaining_ttl: 0,
-        }));
+        queue.load((0..10_000).map(|id| LeaseState { id, granted_ttl: 60, remaining_ttl: 0 }));
         queue.promote(Duration::ZERO, EXTEND);
-        let deadlines: Vec<Duration> = queue
-            .ids_by_expiry()
-            .into_iter()
-            .map(|id| queue.leases[&id].deadline)
-            .collect();
+        let deadlines: Vec<Duration> =
+            queue.ids_by_expiry().into_iter().map(|id| queue.leases[&id].deadline).collect();
         assert_eq!(deadlines[0], seconds(61));
         for pair in deadlines.windows(TAKEOVER_REVOKES_PER_SECOND + 1) {
             assert!(pair[TAKEOVER_REVOKES_PER_SECOND] - pair[0] >= SECOND);
@@ -688,36 +638,19 @@ mod tests {
         let mut queue = primary(ExpiryOptions::default());
         queue.grant(7, 1000, seconds(0));
         queue.checkpoint(7, 700, seconds(300));
-        assert_eq!(
-            queue.renew(7, seconds(301)),
-            Ok(Renewal::ClearCheckpointFirst)
-        );
+        assert_eq!(queue.renew(7, seconds(301)), Ok(Renewal::ClearCheckpointFirst));
         queue.checkpoint(7, 0, seconds(302));
-        assert_eq!(
-            queue.renew(7, seconds(302)),
-            Ok(Renewal::Renewed { ttl: 1000 })
-        );
-        assert_eq!(
-            queue.remaining(7, seconds(302)).map(|it| it.remaining),
-            Ok(seconds(1000))
-        );
+        assert_eq!(queue.renew(7, seconds(302)), Ok(Renewal::Renewed { ttl: 1000 }));
+        assert_eq!(queue.remaining(7, seconds(302)).map(|it| it.remaining), Ok(seconds(1000)));
     }
 
     #[test]
     fn checkpoints_come_every_interval_for_long_leases_only() {
-        let mut queue = primary(ExpiryOptions {
-            checkpoints: true,
-            ..ExpiryOptions::default()
-        });
+        let mut queue = primary(ExpiryOptions { checkpoints: true, ..ExpiryOptions::default() });
         queue.grant(1, 300, seconds(0));
         queue.grant(2, 1000, seconds(0));
         assert_eq!(queue.due_checkpoints(seconds(299), 10), []);
-        let at = |remaining_ttl| {
-            vec![DueCheckpoint {
-                id: 2,
-                remaining_ttl,
-            }]
-        };
+        let at = |remaining_ttl| vec![DueCheckpoint { id: 2, remaining_ttl }];
         assert_eq!(queue.due_checkpoints(seconds(300), 10), at(700));
         queue.checkpoint(2, 700, seconds(300));
         assert_eq!(queue.due_checkpoints(seconds(599), 10), []);
@@ -734,10 +667,7 @@ mod tests {
 
     #[test]
     fn checkpoints_come_in_batches() {
-        let mut queue = primary(ExpiryOptions {
-            checkpoints: true,
-            ..ExpiryOptions::default()
-        });
+        let mut queue = primary(ExpiryOptions { checkpoints: true, ..ExpiryOptions::default() });
         for id in 1..=2500 {
             queue.grant(id, 1000, seconds(0));
         }
@@ -762,10 +692,8 @@ mod tests {
 
     #[test]
     fn revokes_are_limited_per_second() {
-        let mut queue = primary(ExpiryOptions {
-            pending_revokes: usize::MAX,
-            ..ExpiryOptions::default()
-        });
+        let mut queue =
+            primary(ExpiryOptions { pending_revokes: usize::MAX, ..ExpiryOptions::default() });
         for id in 1..=10_000 {
             queue.grant(id, 2, seconds(0));
         }
@@ -783,19 +711,11 @@ mod tests {
     /// Their deadlines are spread out with those of the others.
     #[test]
     fn leases_that_have_ended_in_a_term_stay_ended_among_many() {
-        let mut queue = ExpiryQueue::new(ExpiryOptions {
-            pending_revokes: 10_000,
-            ..ExpiryOptions::default()
-        });
-        queue.load((0..10_000).map(|id| LeaseState {
-            id,
-            granted_ttl: 60,
-            remaining_ttl: 0,
-        }));
+        let mut queue =
+            ExpiryQueue::new(ExpiryOptions { pending_revokes: 10_000, ..ExpiryOptions::default() });
+        queue.load((0..10_000).map(|id| LeaseState { id, granted_ttl: 60, remaining_ttl: 0 }));
         queue.promote(Duration::ZERO, EXTEND);
-        let ended: Vec<i64> = (100..105)
-            .flat_map(|at| queue.due(seconds(at), 10_000))
-            .collect();
+        let ended: Vec<i64> = (100..105).flat_map(|at| queue.due(seconds(at), 10_000)).collect();
         queue.demote();
         queue.resume(seconds(105), EXTEND);
         for id in ended {
@@ -822,10 +742,7 @@ mod tests {
 
     #[test]
     fn long_leases_that_come_and_go_leave_no_memory_behind() {
-        let mut queue = primary(ExpiryOptions {
-            checkpoints: true,
-            ..ExpiryOptions::default()
-        });
+        let mut queue = primary(ExpiryOptions { checkpoints: true, ..ExpiryOptions::default() });
         for id in 0..100_000 {
             queue.grant(id, 1_000_000, seconds(0));
             queue.revoke(id);

@@ -34,9 +34,7 @@ pub fn minimum_ttl_seconds(heartbeat_interval: Duration, election_timeout: Durat
     let tick_ms = heartbeat_interval.as_millis().max(1);
     let election_ticks = election_timeout.as_millis() / tick_ms;
     let minimum_ms = election_ticks * 3 / 2 * tick_ms;
-    i64::try_from(minimum_ms.div_ceil(1000))
-        .unwrap_or(MAXIMUM_TTL_SECONDS)
-        .min(MAXIMUM_TTL_SECONDS)
+    i64::try_from(minimum_ms.div_ceil(1000)).unwrap_or(MAXIMUM_TTL_SECONDS).min(MAXIMUM_TTL_SECONDS)
 }
 
 /// The TTL that a lease gets when `asked` is asked for: never below `minimum`, which includes 0 and
@@ -93,9 +91,7 @@ mod tests {
         assert_eq!(granted_ttl(MAXIMUM_TTL_SECONDS, 2), Ok(MAXIMUM_TTL_SECONDS));
         assert_eq!(
             granted_ttl(MAXIMUM_TTL_SECONDS + 1, 2),
-            Err(TtlTooLarge {
-                asked: MAXIMUM_TTL_SECONDS + 1
-            })
+            Err(TtlTooLarge { asked: MAXIMUM_TTL_SECONDS + 1 })
         );
     }
 }

@@ -60,26 +60,22 @@ impl Member {
     /// The hashes of the other members at a revision. Each has this time for it.
     async fn peer_hashes(&self, revision: i64, limit: Duration) -> Vec<PeerHash> {
         let directory = self.directory.current();
-        let questions = directory
-            .members
-            .keys()
-            .filter(|member| **member != self.replication.member_id)
-            .map(|member| async move {
-                let hash = self.peer_hash(*member, revision, limit).await;
-                if let Err(error) = &hash {
-                    tracing::warn!(
-                        "local-member-id" = format!("{:x}", self.replication.member_id),
-                        "requested-revision" = revision,
-                        "remote-peer-id" = format!("{member:x}"),
-                        %error,
-                        "failed hash kv request"
-                    );
-                }
-                PeerHash {
-                    member: *member,
-                    hash,
-                }
-            });
+        let questions =
+            directory.members.keys().filter(|member| **member != self.replication.member_id).map(
+                |member| async move {
+                    let hash = self.peer_hash(*member, revision, limit).await;
+                    if let Err(error) = &hash {
+                        tracing::warn!(
+                            "local-member-id" = format!("{:x}", self.replication.member_id),
+                            "requested-revision" = revision,
+                            "remote-peer-id" = format!("{member:x}"),
+                            %error,
+                            "failed hash kv request"
+                        );
+                    }
+                    PeerHash { member: *member, hash }
+                },
+            );
         futures::future::join_all(questions).await
     }
 
@@ -89,10 +85,7 @@ impl Member {
         revision: i64,
         limit: Duration,
     ) -> Result<HashKv, RequestError> {
-        let question = HashKvQuestion {
-            revision,
-            keyspace: DEFAULT_KEYSPACE,
-        };
+        let question = HashKvQuestion { revision, keyspace: DEFAULT_KEYSPACE };
         let body = question.encode_to_vec().into();
         let call = PeerCall::HashKv as u32;
         let consensus = &self.replication.consensus;
@@ -121,10 +114,7 @@ impl Member {
     /// This member's data differs from another member's; the engine's.
     pub async fn check_at_start(&self, own: HashKv) -> Result<(), RequestError> {
         let local = format!("{:x}", self.replication.member_id);
-        tracing::info!(
-            "local-member-id" = local,
-            "starting initial corruption check"
-        );
+        tracing::info!("local-member-id" = local, "starting initial corruption check");
         let mut differs = false;
         // This member serves no client until then.
         let limit = self.replication.request_timeout();
@@ -175,10 +165,7 @@ impl Member {
         if let Some(member) = first_corrupt(self.replication.member_id, &before, &after, &peers) {
             self.raise_corrupt(member).await;
         }
-        tracing::info!(
-            "number-of-peers-checked" = checked,
-            "finished peer corruption check"
-        );
+        tracing::info!("number-of-peers-checked" = checked, "finished peer corruption check");
         Ok(())
     }
 
@@ -303,10 +290,8 @@ fn compare_hashes(leader: u64, own: &HashKv, peers: &[PeerHash]) -> Verdict {
     }
     let members = peers.len() + 1;
     let quorum = members / 2 + 1;
-    let majority = members_of
-        .iter()
-        .find(|(_, members)| members.len() >= quorum)
-        .map(|(hash, _)| *hash);
+    let majority =
+        members_of.iter().find(|(_, members)| members.len() >= quorum).map(|(hash, _)| *hash);
     match majority {
         Some(majority) => {
             members_of.remove(&majority);
@@ -367,26 +352,15 @@ mod tests {
     use super::*;
 
     fn hash(hash: u32, compact_revision: i64) -> HashKv {
-        HashKv {
-            hash,
-            revision: 10,
-            compact_revision,
-            hash_revision: 10,
-        }
+        HashKv { hash, revision: 10, compact_revision, hash_revision: 10 }
     }
 
     fn peer(member: u64, hash: HashKv) -> PeerHash {
-        PeerHash {
-            member,
-            hash: Ok(hash),
-        }
+        PeerHash { member, hash: Ok(hash) }
     }
 
     fn silent(member: u64) -> PeerHash {
-        PeerHash {
-            member,
-            hash: Err(EtcdError::Timeout.into()),
-        }
+        PeerHash { member, hash: Err(EtcdError::Timeout.into()) }
     }
 
     #[test]
@@ -395,25 +369,13 @@ mod tests {
         let equal = [peer(2, own), peer(3, own)];
         assert_eq!(compare_hashes(1, &own, &equal), Verdict::Equal);
         let one_differs = [peer(2, own), peer(3, hash(9, 5))];
-        assert_eq!(
-            compare_hashes(1, &own, &one_differs),
-            Verdict::Corrupt(vec![3])
-        );
+        assert_eq!(compare_hashes(1, &own, &one_differs), Verdict::Corrupt(vec![3]));
         let leader_differs = [peer(2, hash(9, 5)), peer(3, hash(9, 5))];
-        assert_eq!(
-            compare_hashes(1, &own, &leader_differs),
-            Verdict::Corrupt(vec![1])
-        );
+        assert_eq!(compare_hashes(1, &own, &leader_differs), Verdict::Corrupt(vec![1]));
         let all_differ = [peer(2, hash(8, 5)), peer(3, hash(9, 5))];
-        assert_eq!(
-            compare_hashes(1, &own, &all_differ),
-            Verdict::Corrupt(vec![0])
-        );
+        assert_eq!(compare_hashes(1, &own, &all_differ), Verdict::Corrupt(vec![0]));
         let two_members = [peer(2, hash(9, 5))];
-        assert_eq!(
-            compare_hashes(1, &own, &two_members),
-            Verdict::Corrupt(vec![0])
-        );
+        assert_eq!(compare_hashes(1, &own, &two_members), Verdict::Corrupt(vec![0]));
     }
 
     #[test]
@@ -435,10 +397,7 @@ mod tests {
         assert_eq!(corrupt(peer(2, hash(9, 5))), Some(2));
         assert_eq!(corrupt(peer(2, hash(9, 4))), None, "it will compact too");
         assert_eq!(corrupt(peer(2, hash(1, 6))), Some(2));
-        let ahead = HashKv {
-            revision: 11,
-            ..own
-        };
+        let ahead = HashKv { revision: 11, ..own };
         assert_eq!(corrupt(peer(2, ahead)), Some(2));
         let moved = first_corrupt(1, &own, &hash(2, 5), &[]);
         assert_eq!(moved, Some(1), "the leader's own data changed");

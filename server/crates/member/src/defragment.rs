@@ -27,8 +27,7 @@ impl Member {
         }
         // It takes minutes. A connection that breaks ends the call, and the work goes on.
         let call = PeerCall::Defragment;
-        self.call_member(member, call, Bytes::new(), Duration::MAX)
-            .await
+        self.call_member(member, call, Bytes::new(), Duration::MAX).await
     }
 
     /// Defragments this member's store; a second call waits for the first.
@@ -50,9 +49,7 @@ impl Member {
         METRICS.defragmentation_in_progress.set(1);
         let work = tokio::task::spawn_blocking(move || engine.compact_files()).await;
         METRICS.defragmentation_in_progress.set(0);
-        METRICS
-            .engine_defragmentation
-            .observe(started.elapsed().as_secs_f64());
+        METRICS.engine_defragmentation.observe(started.elapsed().as_secs_f64());
         match work {
             Ok(result) => result?,
             Err(_) => return Err(EtcdError::Stopped.into()),

@@ -103,9 +103,7 @@ pub struct Member {
 fn check_keyspace(number: u32) -> Result<(), String> {
     match number {
         DEFAULT_KEYSPACE => Ok(()),
-        _ => Err(format!(
-            "keyspace {number} was made by a newer version: start that version"
-        )),
+        _ => Err(format!("keyspace {number} was made by a newer version: start that version")),
     }
 }
 
@@ -156,9 +154,7 @@ impl Member {
             Ok(command) => self.replication.submit(command, answer, started).await,
             Err(error) => Err(error.into()),
         };
-        METRICS
-            .request_duration
-            .observe(kind, result.is_ok(), started.elapsed().as_secs_f64());
+        METRICS.request_duration.observe(kind, result.is_ok(), started.elapsed().as_secs_f64());
         Ok(result??)
     }
 }

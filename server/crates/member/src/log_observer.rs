@@ -16,9 +16,7 @@ const SYNC_EXPECTED: Duration = Duration::from_secs(1);
 impl Observer for LogObserver {
     fn written(&self, bytes: u64, records: u64, duration: Duration) {
         METRICS.log_write.observe(duration.as_secs_f64());
-        METRICS
-            .log_write_bytes
-            .add(i64::try_from(bytes).unwrap_or(i64::MAX));
+        METRICS.log_write_bytes.add(i64::try_from(bytes).unwrap_or(i64::MAX));
         METRICS.log_sync_records.observe(records as f64);
     }
 
@@ -67,10 +65,8 @@ mod tests {
     fn a_slow_sync_of_the_log_is_warned_of() {
         let lines = Lines::default();
         let writer = lines.clone();
-        let subscriber = tracing_subscriber::fmt()
-            .json()
-            .with_writer(move || writer.clone())
-            .finish();
+        let subscriber =
+            tracing_subscriber::fmt().json().with_writer(move || writer.clone()).finish();
         tracing::subscriber::with_default(subscriber, || {
             LogObserver.synced(SYNC_EXPECTED);
             assert!(lines.0.lock().is_empty(), "one second is expected");

@@ -34,10 +34,7 @@ pub fn collect(member: &Member, families: &mut Families) -> Result<(), EngineErr
             (labels, 1.0)
         }),
     );
-    families.add(
-        "metastore_leases",
-        member.keyspace.state.leases.len() as f64,
-    );
+    families.add("metastore_leases", member.keyspace.state.leases.len() as f64);
     let standstill = member.keyspace.state.following.standstill();
     families.add("metastore_copy_stands_still", flag(standstill.is_some()));
     Ok(())
@@ -56,29 +53,12 @@ fn identity(member: &Member, families: &mut Families) {
         families.add_labelled(name, vec![(label, value)], 1.0);
     };
     let server_version = version::ETCD_VERSION.to_owned();
-    one(
-        "etcd_server_version",
-        "server_version",
-        server_version,
-        families,
-    );
-    one(
-        "etcd_server_id",
-        "server_id",
-        hex(member.replication.member_id),
-        families,
-    );
+    one("etcd_server_version", "server_version", server_version, families);
+    one("etcd_server_id", "server_id", hex(member.replication.member_id), families);
     if let Some(cluster) = &member.directory.current().cluster_version {
         // Major and minor only, as in etcd.
-        let short = cluster
-            .rsplit_once('.')
-            .map_or(&**cluster, |(short, _)| short);
-        one(
-            "etcd_cluster_version",
-            "cluster_version",
-            short.to_owned(),
-            families,
-        );
+        let short = cluster.rsplit_once('.').map_or(&**cluster, |(short, _)| short);
+        one("etcd_cluster_version", "cluster_version", short.to_owned(), families);
     }
     families.add_labelled(
         "metastore_build_info",
@@ -92,10 +72,7 @@ fn identity(member: &Member, families: &mut Families) {
         "etcd_server_feature_enabled",
         member.options.features.iter().map(|feature| {
             let stage = if feature.is_alpha { "ALPHA" } else { "BETA" };
-            let labels = vec![
-                ("name", feature.name.to_owned()),
-                ("stage", stage.to_owned()),
-            ];
+            let labels = vec![("name", feature.name.to_owned()), ("stage", stage.to_owned())];
             (labels, flag(feature.is_enabled))
         }),
     );
@@ -103,35 +80,20 @@ fn identity(member: &Member, families: &mut Families) {
 
 fn leadership(member: &Member, families: &mut Families) {
     let leader = member.replication.leader();
-    let committed = member
-        .replication
-        .status()
-        .committed
-        .map_or(0, |last| last.index + 1);
+    let committed = member.replication.status().committed.map_or(0, |last| last.index + 1);
     let applied = member.applied_index();
     // The status is a little older than the applied index, which can only be committed.
     let committed = committed.max(applied);
     for (name, value) in [
         ("etcd_server_has_leader", flag(leader.is_some())),
-        (
-            "etcd_server_is_leader",
-            flag(leader == Some(member.replication.member_id)),
-        ),
+        ("etcd_server_is_leader", flag(leader == Some(member.replication.member_id))),
         ("etcd_server_is_learner", flag(member.is_learner())),
         ("etcd_server_proposals_committed_total", committed as f64),
         ("etcd_server_proposals_applied_total", applied as f64),
-        (
-            "metastore_apply_backlog_entries",
-            (committed - applied) as f64,
-        ),
+        ("metastore_apply_backlog_entries", (committed - applied) as f64),
         (
             "etcd_server_quota_backend_bytes",
-            member
-                .keyspace
-                .state
-                .space
-                .quota_bytes()
-                .map_or(-1.0, |bytes| bytes as f64),
+            member.keyspace.state.space.quota_bytes().map_or(-1.0, |bytes| bytes as f64),
         ),
     ] {
         families.add(name, value);
@@ -139,27 +101,16 @@ fn leadership(member: &Member, families: &mut Families) {
 }
 
 fn between(member: &Member, other: u64) -> Labels {
-    vec![
-        ("Local", hex(member.replication.member_id)),
-        ("Remote", hex(other)),
-    ]
+    vec![("Local", hex(member.replication.member_id)), ("Remote", hex(other))]
 }
 
 fn peers(member: &Member, families: &mut Families) {
     let directory = member.directory.current();
     families.add_all(
         "etcd_network_known_peers",
-        directory
-            .members
-            .keys()
-            .map(|id| (between(member, *id), 1.0)),
+        directory.members.keys().map(|id| (between(member, *id), 1.0)),
     );
-    let others = || {
-        directory
-            .members
-            .keys()
-            .filter(|id| **id != member.replication.member_id)
-    };
+    let others = || directory.members.keys().filter(|id| **id != member.replication.member_id);
     families.add_all(
         "etcd_network_active_peers",
         others().map(|id| {
@@ -167,55 +118,25 @@ fn peers(member: &Member, families: &mut Families) {
             (between(member, *id), flag(active))
         }),
     );
-    let last = member
-        .replication
-        .status()
-        .last_log
-        .map_or(0, |last| last.index + 1);
+    let last = member.replication.status().last_log.map_or(0, |last| last.index + 1);
     families.add_all(
         "metastore_peer_match_lag_entries",
-        member
-            .replication
-            .consensus
-            .progress()
-            .into_iter()
-            .map(|peer| {
-                let matched = peer.matched.map_or(0, |position| position.index + 1);
-                (
-                    vec![("To", hex(peer.id))],
-                    last.saturating_sub(matched) as f64,
-                )
-            }),
+        member.replication.consensus.progress().into_iter().map(|peer| {
+            let matched = peer.matched.map_or(0, |position| position.index + 1);
+            (vec![("To", hex(peer.id))], last.saturating_sub(matched) as f64)
+        }),
     );
 }
 
 fn consensus(counters: &CounterValues, families: &mut Families) {
     for (name, value) in [
-        (
-            "etcd_server_leader_changes_seen_total",
-            counters.leader_changes,
-        ),
-        (
-            "etcd_server_heartbeat_send_failures_total",
-            counters.late_heartbeats,
-        ),
-        (
-            "etcd_server_read_indexes_failed_total",
-            counters.read_index_failures,
-        ),
-        (
-            "metastore_entries_appended_total",
-            counters.entries_appended,
-        ),
-        (
-            "metastore_read_index_rounds_total",
-            counters.read_index_rounds,
-        ),
+        ("etcd_server_leader_changes_seen_total", counters.leader_changes),
+        ("etcd_server_heartbeat_send_failures_total", counters.late_heartbeats),
+        ("etcd_server_read_indexes_failed_total", counters.read_index_failures),
+        ("metastore_entries_appended_total", counters.entries_appended),
+        ("metastore_read_index_rounds_total", counters.read_index_rounds),
         ("metastore_snapshots_built_total", counters.snapshots_built),
-        (
-            "metastore_peer_connections_refused_total",
-            counters.connections_refused,
-        ),
+        ("metastore_peer_connections_refused_total", counters.connections_refused),
     ] {
         families.add(name, value as f64);
     }
@@ -225,11 +146,7 @@ fn consensus(counters: &CounterValues, families: &mut Families) {
         let failures = peer.append_failures + peer.connect_failures;
         for (name, labels, value) in [
             ("etcd_network_peer_sent_bytes_total", to(), peer.bytes_sent),
-            (
-                "etcd_network_peer_received_bytes_total",
-                from(),
-                peer.bytes_received,
-            ),
+            ("etcd_network_peer_received_bytes_total", from(), peer.bytes_received),
             ("etcd_network_peer_sent_failures_total", to(), failures),
             ("metastore_peer_entries_sent_total", to(), peer.entries_sent),
         ] {
@@ -254,12 +171,7 @@ fn transfers(
     labels: &dyn Fn() -> Labels,
     families: &mut Families,
 ) {
-    let TransferValues {
-        in_flight,
-        failed,
-        buckets,
-        total,
-    } = transfers;
+    let TransferValues { in_flight, failed, buckets, total } = transfers;
     let succeeded: u64 = buckets.iter().sum();
     let name = |what: &str| format!("etcd_network_snapshot_{direction}_{what}");
     if succeeded + failed + in_flight > 0 {
@@ -289,29 +201,17 @@ fn store(member: &Member, families: &mut Families) -> Result<(), EngineError> {
         ("etcd_mvcc_put_total", counters.puts),
         ("etcd_mvcc_delete_total", counters.deletes),
         ("etcd_mvcc_txn_total", counters.transactions),
-        (
-            "etcd_debugging_mvcc_total_put_size_in_bytes",
-            counters.put_bytes,
-        ),
-        (
-            "etcd_debugging_mvcc_db_compaction_keys_total",
-            counters.collected_records,
-        ),
+        ("etcd_debugging_mvcc_total_put_size_in_bytes", counters.put_bytes),
+        ("etcd_debugging_mvcc_db_compaction_keys_total", counters.collected_records),
         ("etcd_mvcc_db_total_size_in_bytes", size.physical_bytes),
-        (
-            "etcd_mvcc_db_total_size_in_use_in_bytes",
-            size.logical_bytes,
-        ),
+        ("etcd_mvcc_db_total_size_in_use_in_bytes", size.logical_bytes),
     ] {
         families.add(name, value as f64);
     }
     for (name, value) in [
         ("etcd_debugging_mvcc_keys_total", reader.key_count()?),
         ("etcd_debugging_mvcc_current_revision", reader.revision()),
-        (
-            "etcd_debugging_mvcc_compact_revision",
-            reader.compact_revision(),
-        ),
+        ("etcd_debugging_mvcc_compact_revision", reader.compact_revision()),
     ] {
         families.add(name, value as f64);
     }
@@ -328,10 +228,7 @@ fn watches(member: &Member, families: &mut Families) {
         ("etcd_debugging_mvcc_watch_stream_total", hub.streams),
         ("etcd_debugging_mvcc_watcher_total", hub.watchers),
         ("etcd_debugging_mvcc_slow_watcher_total", hub.slow_watchers),
-        (
-            "etcd_debugging_mvcc_pending_events_total",
-            hub.queued_events,
-        ),
+        ("etcd_debugging_mvcc_pending_events_total", hub.queued_events),
         ("metastore_watch_queued_bytes", hub.queued_bytes),
         ("metastore_watch_inbox_bytes", hub.inbox_bytes),
         ("metastore_watch_recent_bytes", hub.recent_bytes),

@@ -80,10 +80,8 @@ impl Member {
         let since = now - f64::from(seconds);
         let disk = self.disk_space();
         let measurements = self.recent.0.lock();
-        let measurements: Vec<&Measurement> = measurements
-            .iter()
-            .filter(|measurement| measurement[0] > since)
-            .collect();
+        let measurements: Vec<&Measurement> =
+            measurements.iter().filter(|measurement| measurement[0] > since).collect();
         json!({
             "time": now,
             "runs_for_seconds": self.started.elapsed().as_secs(),
@@ -143,10 +141,7 @@ impl Member {
             let call = PeerCall::Recent as u32;
             let answer = consensus.call_peer(record.id, call, question, ANSWER_TIMEOUT);
             // An older version does not have the call.
-            answer
-                .await
-                .ok()
-                .and_then(|answer| serde_json::from_slice(&answer).ok())
+            answer.await.ok().and_then(|answer| serde_json::from_slice(&answer).ok())
         } else {
             None
         };

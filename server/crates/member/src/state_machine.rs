@@ -185,10 +185,7 @@ impl StateMachine {
         entries: Vec<CommittedEntry>,
         memberships: Vec<Bytes>,
     ) -> Result<(), EngineError> {
-        let mut rest = entries
-            .into_iter()
-            .map(Entry::decode)
-            .collect::<Result<Vec<_>, _>>()?;
+        let mut rest = entries.into_iter().map(Entry::decode).collect::<Result<Vec<_>, _>>()?;
         let mut memberships = memberships.into_iter();
         while !rest.is_empty() {
             let after = rest.split_off(batch_len(&rest));
@@ -205,9 +202,7 @@ impl StateMachine {
         memberships: &mut impl Iterator<Item = Bytes>,
     ) -> Result<(), EngineError> {
         METRICS.apply_batch_entries.observe(entries.len() as f64);
-        let mut batch = self
-            .keyspace
-            .begin(entries.iter().filter_map(Entry::command))?;
+        let mut batch = self.keyspace.begin(entries.iter().filter_map(Entry::command))?;
         let mut state = AppliedState::clone(&self.applied.load());
         let mut responders = Vec::with_capacity(entries.len());
         let mut answers = Vec::new();
@@ -215,9 +210,7 @@ impl StateMachine {
         for entry in entries {
             let position = entry.position;
             assert!(
-                state
-                    .position
-                    .is_none_or(|applied| applied.index + 1 == position.index),
+                state.position.is_none_or(|applied| applied.index + 1 == position.index),
                 "entry {position:?} does not follow the applied {:?}: the log and the state \
                  machine of this member are out of step",
                 state.position
@@ -304,8 +297,7 @@ impl StateMachine {
         self.keyspace.replace(engine)?;
         let reader = self.keyspace.reader();
         self.directory.replace(Directory::load(&reader)?);
-        self.applied
-            .store(Arc::new(applied_position::read(&reader)?));
+        self.applied.store(Arc::new(applied_position::read(&reader)?));
         Ok(())
     }
 }
@@ -321,9 +313,7 @@ fn observe_apply(
     let took = now - std::mem::replace(before, now);
     if let Some(kind) = kind {
         let success = matches!(refusal, None | Some(EtcdError::Compacted));
-        METRICS
-            .apply_duration
-            .observe(kind, success, took.as_secs_f64());
+        METRICS.apply_duration.observe(kind, success, took.as_secs_f64());
     }
 }
 
@@ -368,9 +358,7 @@ impl state_machine::StateMachine for StateMachine {
         let result = self.install(directory);
         METRICS.snapshot_apply_in_progress.set(0);
         result.map_err(fatal)?;
-        METRICS
-            .received_snapshot_install
-            .observe(started.elapsed().as_secs_f64());
+        METRICS.received_snapshot_install.observe(started.elapsed().as_secs_f64());
         let installed = self.applied();
         assert!(
             installed.position == applied.position,

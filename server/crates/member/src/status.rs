@@ -33,10 +33,7 @@ impl Member {
             db_size: size.physical_bytes.cast_signed(),
             leader: status.leader.unwrap_or_default(),
             // The status is a little older than the applied index, which can only be committed.
-            raft_index: status
-                .committed
-                .map_or(0, |position| position.index + 1)
-                .max(applied),
+            raft_index: status.committed.map_or(0, |position| position.index + 1).max(applied),
             raft_term: keyspace.state.following.term(status.term),
             raft_applied_index: applied,
             errors,
@@ -46,11 +43,7 @@ impl Member {
                 .storage_version()
                 .map(|version| version.to_string())
                 .unwrap_or_default(),
-            db_size_quota: keyspace
-                .state
-                .space
-                .quota_bytes()
-                .map_or(-1, u64::cast_signed),
+            db_size_quota: keyspace.state.space.quota_bytes().map_or(-1, u64::cast_signed),
             follows: keyspace.follows(),
             downgrade_info: Some(DowngradeInfo {
                 enabled: directory.downgrade_target.is_some(),
@@ -68,7 +61,6 @@ impl Member {
             return self.status();
         }
         let limit = self.replication.report_timeout();
-        self.call_member(member, PeerCall::Status, Bytes::new(), limit)
-            .await
+        self.call_member(member, PeerCall::Status, Bytes::new(), limit).await
     }
 }

@@ -90,10 +90,8 @@ pub fn start_threads(
         })?;
     }
     let state = Arc::clone(&member.keyspace.state);
-    let (batch, pause) = (
-        member.options.compaction_batch_revisions,
-        member.options.compaction_pause,
-    );
+    let (batch, pause) =
+        (member.options.compaction_batch_revisions, member.options.compaction_pause);
     let thread = thread::Builder::new().name("compaction".to_owned());
     thread.spawn(move || state.run_compaction(batch, pause, fatal))?;
     Ok(())
@@ -238,12 +236,9 @@ pub async fn publish(member: Arc<Member>) {
     while !member.replication.is_stopping() {
         let known = {
             let directory = member.directory.current();
-            directory
-                .members
-                .get(&member.replication.member_id)
-                .map(|member| {
-                    member.name == wanted.name && member.client_urls == wanted.client_urls
-                })
+            directory.members.get(&member.replication.member_id).map(|member| {
+                member.name == wanted.name && member.client_urls == wanted.client_urls
+            })
         };
         match known {
             Some(true) => {
@@ -340,9 +335,7 @@ pub async fn report_progress(member: Arc<Member>) {
         ticks.tick().await;
         let begun = tokio::time::Instant::now();
         member.keyspace.state.hub.tick(started.elapsed());
-        METRICS
-            .watch_progress
-            .observe(begun.elapsed().as_secs_f64());
+        METRICS.watch_progress.observe(begun.elapsed().as_secs_f64());
     }
 }
 

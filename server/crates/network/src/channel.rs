@@ -52,10 +52,7 @@ impl Connection {
                 })
                 .boxed()
         };
-        Self {
-            open: Box::new(open),
-            newest: Mutex::new(None),
-        }
+        Self { open: Box::new(open), newest: Mutex::new(None) }
     }
 
     /// Returns the connection when it is open. It goes on opening when the caller does not wait any more.

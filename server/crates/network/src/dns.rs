@@ -106,11 +106,7 @@ mod tests {
 
     #[test]
     fn addresses_of_ipv6_have_brackets() {
-        let target = |host: &str| Target {
-            priority: 0,
-            host: host.to_owned(),
-            port: 2379,
-        };
+        let target = |host: &str| Target { priority: 0, host: host.to_owned(), port: 2379 };
         assert_eq!(target("a.example").to_string(), "a.example:2379");
         assert_eq!(target("::1").to_string(), "[::1]:2379");
     }

@@ -89,11 +89,7 @@ impl BoundSocket {
                     io::Error::new(error.kind(), format!("listen tcp {wanted}: bind: {reason}"))
                 })?;
                 let address = socket.local_addr()?.as_socket().unwrap_or(*wanted);
-                Ok(Self {
-                    address: Address::Tcp(address),
-                    socket,
-                    file: None,
-                })
+                Ok(Self { address: Address::Tcp(address), socket, file: None })
             }
             Address::Unix(path) => {
                 let socket = bind_unix(path).map_err(|error| {
@@ -102,11 +98,7 @@ impl BoundSocket {
                         format!("listen unix {}: bind: {}", path.display(), reason(&error)),
                     )
                 })?;
-                Ok(Self {
-                    address: address.clone(),
-                    socket,
-                    file: Some(SocketFile(path.clone())),
-                })
+                Ok(Self { address: address.clone(), socket, file: Some(SocketFile(path.clone())) })
             }
         }
     }
@@ -123,11 +115,8 @@ impl BoundSocket {
     /// # Errors
     /// Only when no file descriptor is left.
     pub async fn refuse_connections(&self) -> io::Result<Infallible> {
-        let socket = Self {
-            address: self.address.clone(),
-            socket: self.socket.try_clone()?,
-            file: None,
-        };
+        let socket =
+            Self { address: self.address.clone(), socket: self.socket.try_clone()?, file: None };
         let socket = socket.register(Callers::Members)?;
         loop {
             if socket.accept().await.is_err() {
@@ -145,11 +134,7 @@ impl BoundSocket {
             Address::Tcp(_) => Listener::Tcp(TcpListener::from_std(self.socket.into())?),
             Address::Unix(_) => Listener::Unix(UnixListener::from_std(self.socket.into())?),
         };
-        Ok(Socket {
-            listener,
-            callers,
-            _file: self.file,
-        })
+        Ok(Socket { listener, callers, _file: self.file })
     }
 }
 
@@ -177,11 +162,8 @@ fn bind_tcp(wanted: SocketAddr, reuse_port: bool) -> io::Result<socket2::Socket>
 }
 
 fn bind_one(address: SocketAddr, reuse_port: bool) -> io::Result<socket2::Socket> {
-    let socket = socket2::Socket::new(
-        Domain::for_address(address),
-        Type::STREAM,
-        Some(Protocol::TCP),
-    )?;
+    let socket =
+        socket2::Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     // A restarted member must get its port back at once.
     socket.set_reuse_address(true)?;
     if reuse_port {

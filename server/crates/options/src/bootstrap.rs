@@ -30,10 +30,7 @@ impl InitialCluster {
         let mut members: BTreeMap<String, Vec<ListenUrl>> = BTreeMap::new();
         for part in text.split(',').filter(|part| !part.is_empty()) {
             let (name, url) = part.split_once('=').unwrap_or((part, ""));
-            members
-                .entry(name.to_owned())
-                .or_default()
-                .push(ListenUrl::parse(url)?);
+            members.entry(name.to_owned()).or_default().push(ListenUrl::parse(url)?);
         }
         for urls in members.values_mut() {
             urls.sort_by_cached_key(ToString::to_string);
@@ -45,10 +42,7 @@ impl InitialCluster {
     #[must_use]
     pub fn has_duplicate_url(&self) -> bool {
         let mut seen = BTreeSet::new();
-        self.members
-            .values()
-            .flatten()
-            .any(|url| !seen.insert(url.to_string()))
+        self.members.values().flatten().any(|url| !seen.insert(url.to_string()))
     }
 }
 
@@ -110,16 +104,9 @@ impl Config {
         };
         let name = &self.name;
         let with_name = |urls: &[ListenUrl]| {
-            urls.iter()
-                .map(|url| format!("{name}={url}"))
-                .collect::<Vec<_>>()
-                .join(",")
+            urls.iter().map(|url| format!("{name}={url}")).collect::<Vec<_>>().join(",")
         };
-        let missing: Vec<_> = own
-            .iter()
-            .filter(|url| !advertised.contains(url))
-            .cloned()
-            .collect();
+        let missing: Vec<_> = own.iter().filter(|url| !advertised.contains(url)).cloned().collect();
         if !missing.is_empty() {
             return Err(ConfigError::invalid(format!(
                 "--initial-cluster has {} but missing from --initial-advertise-peer-urls={} ({reason})",
@@ -127,11 +114,7 @@ impl Config {
                 join(advertised)
             )));
         }
-        let missing: Vec<_> = advertised
-            .iter()
-            .filter(|url| !own.contains(url))
-            .cloned()
-            .collect();
+        let missing: Vec<_> = advertised.iter().filter(|url| !own.contains(url)).cloned().collect();
         if !missing.is_empty() {
             return Err(ConfigError::invalid(format!(
                 "--initial-advertise-peer-urls has {} but missing from --initial-cluster={}",
@@ -156,10 +139,7 @@ pub fn same_addresses(left: &[ListenUrl], right: &[ListenUrl]) -> Result<(), Str
     let quoted = |urls: &[ListenUrl]| {
         format!(
             "[{}]",
-            urls.iter()
-                .map(|url| format!("{:?}", url.to_string()))
-                .collect::<Vec<_>>()
-                .join(" ")
+            urls.iter().map(|url| format!("{:?}", url.to_string())).collect::<Vec<_>>().join(" ")
         )
     };
     if left.len() != right.len() {

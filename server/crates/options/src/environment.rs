@@ -66,23 +66,11 @@ fn target(variable: &str) -> Option<Target> {
     if !variable.starts_with("ETCD_") && !variable.starts_with("METASTORE_") {
         return None;
     }
-    if let Some(option) = OPTIONS
-        .iter()
-        .find(|option| option.environment_variable() == variable)
-    {
+    if let Some(option) = OPTIONS.iter().find(|option| option.environment_variable() == variable) {
         return Some(Target::Option(option));
     }
-    let name = variable
-        .strip_prefix("ETCD_")?
-        .to_lowercase()
-        .replace('_', "-");
+    let name = variable.strip_prefix("ETCD_")?.to_lowercase().replace('_', "-");
     let is_older_spelling = name.starts_with("experimental-")
-        || FLAGS_THAT_BECAME_GATES
-            .iter()
-            .any(|(flag, _)| *flag == name);
-    if is_older_spelling {
-        Target::find(&name)
-    } else {
-        None
-    }
+        || FLAGS_THAT_BECAME_GATES.iter().any(|(flag, _)| *flag == name);
+    if is_older_spelling { Target::find(&name) } else { None }
 }

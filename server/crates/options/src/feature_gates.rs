@@ -35,12 +35,7 @@ const fn gate(
     default: bool,
     meaning: &'static str,
 ) -> FeatureGate {
-    FeatureGate {
-        name,
-        is_alpha,
-        default,
-        meaning,
-    }
+    FeatureGate { name, is_alpha, default, meaning }
 }
 
 /// The gates of etcd 3.7, by name.
@@ -93,12 +88,7 @@ pub const FEATURE_GATES: &[FeatureGate] = &[
         false,
         "no effect: defragmentation does not block requests",
     ),
-    gate(
-        "TxnModeWriteWithSharedBuffer",
-        false,
-        true,
-        "no effect: there is no such buffer",
-    ),
+    gate("TxnModeWriteWithSharedBuffer", false, true, "no effect: there is no such buffer"),
 ];
 
 const ALL_ALPHA: &str = "AllAlpha";
@@ -136,10 +126,7 @@ impl FeatureGates {
     /// Sets one gate, or with `AllAlpha` and `AllBeta` all that were not set by name.
     pub(super) fn set(&mut self, name: &str, value: bool) -> Result<(), String> {
         if name == ALL_ALPHA || name == ALL_BETA {
-            for gate in FEATURE_GATES
-                .iter()
-                .filter(|gate| gate.is_alpha == (name == ALL_ALPHA))
-            {
+            for gate in FEATURE_GATES.iter().filter(|gate| gate.is_alpha == (name == ALL_ALPHA)) {
                 self.set.entry(gate.name.to_owned()).or_insert(value);
             }
         } else if !FEATURE_GATES.iter().any(|gate| gate.name == name) {
@@ -152,11 +139,10 @@ impl FeatureGates {
     /// True if the gate was switched on, or is on by default.
     #[must_use]
     pub fn is_enabled(&self, name: &str) -> bool {
-        self.set.get(name).copied().unwrap_or_else(|| {
-            FEATURE_GATES
-                .iter()
-                .any(|gate| gate.name == name && gate.default)
-        })
+        self.set
+            .get(name)
+            .copied()
+            .unwrap_or_else(|| FEATURE_GATES.iter().any(|gate| gate.name == name && gate.default))
     }
 
     /// The gates that were set to something else than their default, in vain.
@@ -172,11 +158,8 @@ impl FeatureGates {
 
 impl fmt::Display for FeatureGates {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let pairs: Vec<_> = self
-            .set
-            .iter()
-            .map(|(name, value)| format!("{name}={value}"))
-            .collect();
+        let pairs: Vec<_> =
+            self.set.iter().map(|(name, value)| format!("{name}={value}")).collect();
         formatter.write_str(&pairs.join(","))
     }
 }
@@ -192,15 +175,8 @@ mod tests {
         assert!(gates.is_enabled("InitialCorruptCheck"));
         assert!(!gates.is_enabled("CompactHashCheck"));
         assert!(gates.is_enabled("FastLeaseKeepAlive"), "on by default");
-        assert_eq!(
-            gates.to_string(),
-            "CompactHashCheck=false,InitialCorruptCheck=true"
-        );
-        assert!(
-            FeatureGates::parse("AllAlpha=true")
-                .expect("valid")
-                .is_enabled("LeaseCheckpoint")
-        );
+        assert_eq!(gates.to_string(), "CompactHashCheck=false,InitialCorruptCheck=true");
+        assert!(FeatureGates::parse("AllAlpha=true").expect("valid").is_enabled("LeaseCheckpoint"));
         assert_eq!(
             FeatureGates::parse("Nmae=true"),
             Err("unrecognized feature gate: Nmae".to_owned())

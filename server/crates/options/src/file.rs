@@ -12,12 +12,8 @@ use super::settings::{Settings, Target};
 use super::value::{Kind, Value};
 
 /// Keys that hold keys of their own.
-const SECTIONS: &[&str] = &[
-    "client-transport-security",
-    "peer-transport-security",
-    "discovery-config",
-    "socket-options",
-];
+const SECTIONS: &[&str] =
+    &["client-transport-security", "peer-transport-security", "discovery-config", "socket-options"];
 
 /// Reads the text of a configuration file.
 ///
@@ -52,10 +48,7 @@ pub fn parse(text: &str, notices: &mut Vec<Notice>) -> Result<Settings, String> 
         }
     };
     for (key, value) in &root {
-        if SECTIONS
-            .iter()
-            .any(|section| section.eq_ignore_ascii_case(key))
-        {
+        if SECTIONS.iter().any(|section| section.eq_ignore_ascii_case(key)) {
             apply_section(&mut settings, key, value, notices)?;
         } else {
             apply(&mut settings, key, value, notices)?;
@@ -95,9 +88,7 @@ fn apply_section(
 /// True for a section in a section.
 fn holds_keys(path: &str) -> bool {
     let prefix = format!("{}.", path.to_ascii_lowercase());
-    OPTIONS
-        .iter()
-        .any(|option| option.file_path().starts_with(&prefix))
+    OPTIONS.iter().any(|option| option.file_path().starts_with(&prefix))
 }
 
 /// Keys that etcd has forgotten, and skips in old files. Their flags are still known, to say why they are
@@ -144,10 +135,7 @@ fn target(path: &str) -> Option<Target> {
     if let Some(option) = OPTIONS.iter().find(|option| option.file_path() == path) {
         return Some(Target::Option(option));
     }
-    if FLAGS_THAT_BECAME_GATES
-        .iter()
-        .any(|(flag, _)| *flag == path)
-    {
+    if FLAGS_THAT_BECAME_GATES.iter().any(|(flag, _)| *flag == path) {
         return Target::find(&path);
     }
     path.starts_with("experimental-")
@@ -165,9 +153,7 @@ fn value(option: &OptionSpec, json: &Json) -> Result<Option<Value>, String> {
             Kind::Boolean => Value::Boolean(json.as_bool().ok_or_else(wrong)?),
             Kind::Unsigned => Value::Unsigned(unsigned(json).ok_or_else(wrong)?),
             Kind::Unsigned32 => Value::Unsigned(
-                unsigned(json)
-                    .filter(|number| u32::try_from(*number).is_ok())
-                    .ok_or_else(wrong)?,
+                unsigned(json).filter(|number| u32::try_from(*number).is_ok()).ok_or_else(wrong)?,
             ),
             Kind::Signed => Value::Signed(signed(json).ok_or_else(wrong)?),
             Kind::Duration => Value::Duration(signed(json).ok_or_else(wrong)?),
@@ -235,8 +221,7 @@ fn signed(json: &Json) -> Option<i64> {
 }
 
 fn unsigned(json: &Json) -> Option<u64> {
-    json.as_u64()
-        .or_else(|| signed(json).and_then(|number| u64::try_from(number).ok()))
+    json.as_u64().or_else(|| signed(json).and_then(|number| u64::try_from(number).ok()))
 }
 
 /// A text. YAML reads `name: off` as a boolean and `name: 010` as a number; to turn those back would
@@ -290,11 +275,7 @@ fn mismatch(path: &str, kind: Kind, json: &Json) -> String {
     };
     format!(
         "error unmarshaling JSON: while decoding JSON: json: cannot unmarshal {found} into Go struct field {owner}.{path} of type {}{hint}",
-        if path == "host-whitelist" {
-            "string"
-        } else {
-            kind.go_type()
-        }
+        if path == "host-whitelist" { "string" } else { kind.go_type() }
     )
 }
 
@@ -332,10 +313,7 @@ mod tests {
             assert_eq!(options.name, "a");
             assert_eq!(options.heartbeat_interval, Duration::from_millis(50));
             assert_eq!(options.log_outputs, ["stderr", "stdout"]);
-            assert_eq!(
-                options.watch_progress_notify_interval,
-                Duration::from_secs(5)
-            );
+            assert_eq!(options.watch_progress_notify_interval, Duration::from_secs(5));
             assert!(notices.is_empty(), "{notices:?}");
         }
     }
@@ -436,10 +414,7 @@ mod tests {
                 "peer-transport-security: 1",
                 "configYAML.configJSON.peer-transport-security of type embed.securityConfig",
             ),
-            (
-                "feature-gates: Nmae=true",
-                "unrecognized feature gate: Nmae",
-            ),
+            ("feature-gates: Nmae=true", "unrecognized feature gate: Nmae"),
             ("- a", "cannot unmarshal array into Go value"),
             ("a: [", "error converting YAML to JSON"),
         ] {

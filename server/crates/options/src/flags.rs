@@ -37,11 +37,8 @@ pub fn parse(arguments: &[String]) -> Result<CommandLine, FlagError> {
     while let Some(argument) = rest.next() {
         let Some((name, value)) = split(argument)? else {
             // Either `--`, which ends the flags, or something that is no flag.
-            line.positional = if argument == "--" {
-                rest.next().cloned()
-            } else {
-                Some(argument.clone())
-            };
+            line.positional =
+                if argument == "--" { rest.next().cloned() } else { Some(argument.clone()) };
             break;
         };
         let mut value = value.map(str::to_owned);
@@ -137,12 +134,7 @@ mod tests {
     use super::*;
 
     fn read(arguments: &[&str]) -> Result<CommandLine, FlagError> {
-        parse(
-            &arguments
-                .iter()
-                .map(ToString::to_string)
-                .collect::<Vec<_>>(),
-        )
+        parse(&arguments.iter().map(ToString::to_string).collect::<Vec<_>>())
     }
 
     #[test]
@@ -161,45 +153,23 @@ mod tests {
             (&["--pre-vote"][..], true),
             (&["--pre-vote=false"], false),
             (&["--pre-vote=0"], false),
-            (
-                &[
-                    "--experimental-peer-skip-client-san-verification",
-                    "--pre-vote",
-                ],
-                true,
-            ),
+            (&["--experimental-peer-skip-client-san-verification", "--pre-vote"], true),
         ] {
             let line = read(arguments).expect("valid");
             assert_eq!(line.settings.options().pre_vote, value, "{arguments:?}");
         }
         // A boolean never takes the next argument.
         assert_eq!(
-            read(&["--pre-vote", "false"])
-                .expect("valid")
-                .positional
-                .as_deref(),
+            read(&["--pre-vote", "false"]).expect("valid").positional.as_deref(),
             Some("false")
         );
+        assert_eq!(read(&["--", "-name"]).expect("valid").positional.as_deref(), Some("-name"));
+        assert_eq!(read(&["-"]).expect("valid").positional.as_deref(), Some("-"));
         assert_eq!(
-            read(&["--", "-name"]).expect("valid").positional.as_deref(),
-            Some("-name")
-        );
-        assert_eq!(
-            read(&["-"]).expect("valid").positional.as_deref(),
-            Some("-")
-        );
-        assert_eq!(
-            read(&["--name", "--pre-vote"])
-                .expect("valid")
-                .settings
-                .options()
-                .name,
+            read(&["--name", "--pre-vote"]).expect("valid").settings.options().name,
             "--pre-vote"
         );
-        assert_eq!(
-            read(&["--name="]).expect("valid").settings.options().name,
-            ""
-        );
+        assert_eq!(read(&["--name="]).expect("valid").settings.options().name, "");
         assert!(read(&["--version"]).expect("valid").version);
     }
 
@@ -227,10 +197,7 @@ mod tests {
                 "invalid value \"localhost\" for flag -listen-client-urls: URL scheme must be http, https, unix, or unixs: localhost",
             ),
         ] {
-            assert_eq!(
-                read(arguments).expect_err(text),
-                FlagError::Bad(text.to_owned())
-            );
+            assert_eq!(read(arguments).expect_err(text), FlagError::Bad(text.to_owned()));
         }
         assert_eq!(read(&["--help"]).expect_err("help"), FlagError::Help);
         assert_eq!(read(&["-h"]).expect_err("help"), FlagError::Help);

@@ -100,9 +100,7 @@ other than the default ends the start, because running without the feature would
 }
 
 fn of_group(group: Group) -> impl Iterator<Item = &'static OptionSpec> {
-    OPTIONS
-        .iter()
-        .filter(move |option| option.group == group && !is_legacy(option))
+    OPTIONS.iter().filter(move |option| option.group == group && !is_legacy(option))
 }
 
 fn shown_default(option: &OptionSpec) -> &'static str {
@@ -157,10 +155,7 @@ fn table_row(option: &OptionSpec) -> String {
         Status::Unsupported(missing) => ("refused", format!(" *Missing: {missing}.*")),
     };
     let empty = meaning_of_empty(option);
-    format!(
-        "| {name} | {holds} | {default} | {effect} | {}{empty}{reason} |",
-        option.help
-    )
+    format!("| {name} | {holds} | {default} | {effect} | {}{empty}{reason} |", option.help)
 }
 
 fn write_line(text: &mut String, line: std::fmt::Arguments<'_>) {

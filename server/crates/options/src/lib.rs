@@ -74,19 +74,11 @@ pub struct Notice {
 
 impl Notice {
     pub(crate) fn info(message: impl Into<String>) -> Self {
-        Self {
-            level: log::Level::Info,
-            message: message.into(),
-            fields: Vec::new(),
-        }
+        Self { level: log::Level::Info, message: message.into(), fields: Vec::new() }
     }
 
     pub(crate) fn warn(message: impl Into<String>) -> Self {
-        Self {
-            level: log::Level::Warn,
-            message: message.into(),
-            fields: Vec::new(),
-        }
+        Self { level: log::Level::Warn, message: message.into(), fields: Vec::new() }
     }
 
     pub(crate) fn with(mut self, name: &'static str, value: &str) -> Self {
@@ -96,11 +88,8 @@ impl Notice {
 
     /// Writes the line.
     pub fn log(&self) {
-        let fields: Vec<_> = self
-            .fields
-            .iter()
-            .map(|(name, value)| (*name, value.as_str().into()))
-            .collect();
+        let fields: Vec<_> =
+            self.fields.iter().map(|(name, value)| (*name, value.as_str().into())).collect();
         log::record(self.level, log::here!(), &self.message, &fields);
     }
 }
@@ -130,15 +119,11 @@ pub enum ConfigError {
 
 impl ConfigError {
     fn invalid(message: impl Into<String>) -> Self {
-        Self::Invalid {
-            message: message.into(),
-        }
+        Self::Invalid { message: message.into() }
     }
 
     fn conflict(variable: &str) -> Self {
-        Self::Conflict {
-            variable: variable.to_owned(),
-        }
+        Self::Conflict { variable: variable.to_owned() }
     }
 
     /// The exit status with which etcd ends.
@@ -205,17 +190,12 @@ impl Config {
         arguments: impl IntoIterator<Item = OsString>,
         environment: impl IntoIterator<Item = (OsString, OsString)>,
     ) -> Result<Parsed, ConfigError> {
-        let arguments: Vec<String> = arguments
-            .into_iter()
-            .map(|argument| argument.to_string_lossy().into_owned())
-            .collect();
+        let arguments: Vec<String> =
+            arguments.into_iter().map(|argument| argument.to_string_lossy().into_owned()).collect();
         let environment: Vec<(String, String)> = environment
             .into_iter()
             .map(|(name, value)| {
-                (
-                    name.to_string_lossy().into_owned(),
-                    value.to_string_lossy().into_owned(),
-                )
+                (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned())
             })
             .collect();
         let (program, arguments) = match arguments.split_first() {
@@ -234,19 +214,14 @@ fn read(
     let line = match flags::parse(arguments) {
         Ok(line) => line,
         Err(flags::FlagError::Help) => {
-            return Ok(Parsed::Print {
-                stdout: help_text(),
-                stderr: usage_text(),
-            });
+            return Ok(Parsed::Print { stdout: help_text(), stderr: usage_text() });
         }
         Err(flags::FlagError::Bad(text)) => {
             return Err(ConfigError::Usage(format!("{text}\n{}", usage_text())));
         }
     };
     if let Some(argument) = line.positional {
-        return Err(ConfigError::invalid(format!(
-            "{argument:?} is not a valid flag"
-        )));
+        return Err(ConfigError::invalid(format!("{argument:?} is not a valid flag")));
     }
     if line.version {
         return Ok(Parsed::Print {
@@ -257,15 +232,11 @@ fn read(
 
     let mut notices = Vec::new();
     let from_environment = || {
-        let (_, path) = environment
-            .iter()
-            .find(|(name, _)| name == environment::CONFIG_FILE_VARIABLE)?;
+        let (_, path) =
+            environment.iter().find(|(name, _)| name == environment::CONFIG_FILE_VARIABLE)?;
         Some(path.clone()).filter(|path| !path.is_empty())
     };
-    let path = line
-        .config_file
-        .filter(|path| !path.is_empty())
-        .or_else(from_environment);
+    let path = line.config_file.filter(|path| !path.is_empty()).or_else(from_environment);
     let (settings, has_file) = if let Some(path) = path {
         let settings = read_file(Path::new(&path), &mut notices)?;
         notices.push(
@@ -281,10 +252,7 @@ fn read(
         (settings, false)
     };
     let config = validate::check(program, settings, has_file, &mut notices)?;
-    Ok(Parsed::Start {
-        config: Box::new(config),
-        notices,
-    })
+    Ok(Parsed::Start { config: Box::new(config), notices })
 }
 
 fn read_file(path: &Path, notices: &mut Vec<Notice>) -> Result<Settings, ConfigError> {

@@ -90,18 +90,14 @@ impl Settings {
 
     /// The options that were set, in the order of the table.
     pub fn changed(&self) -> impl Iterator<Item = (&'static OptionSpec, &Value)> {
-        OPTIONS
-            .iter()
-            .filter_map(|option| Some((option, self.set.get(option.name)?)))
+        OPTIONS.iter().filter_map(|option| Some((option, self.set.get(option.name)?)))
     }
 
     /// The value of an option of the table.
     #[must_use]
     pub fn value(&self, name: &'static str) -> Value {
         self.set.get(name).cloned().unwrap_or_else(|| {
-            find(name)
-                .expect("the names in the code are those of the table")
-                .default_value()
+            find(name).expect("the names in the code are those of the table").default_value()
         })
     }
 

@@ -107,10 +107,7 @@ impl Config {
             "snapshot-count" | "snapshot-catchup-entries"
                 if self.settings.value(name) == Value::Unsigned(0) =>
             {
-                find(name)
-                    .expect("an option of the table")
-                    .default
-                    .to_owned()
+                find(name).expect("an option of the table").default.to_owned()
             }
             "compaction-batch-limit" => self.compaction_batch_limit.to_string(),
             "compaction-sleep-interval" => go_duration(self.compaction_sleep_interval),
@@ -140,12 +137,7 @@ impl Config {
             .into_iter()
             .map(|(name, value)| (name, serde_json::Value::from(value)))
             .collect();
-        log::record(
-            log::Level::Info,
-            log::here!(),
-            "effective configuration",
-            &fields,
-        );
+        log::record(log::Level::Info, log::here!(), "effective configuration", &fields);
     }
 }
 

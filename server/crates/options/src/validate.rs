@@ -82,27 +82,19 @@ fn check_log(options: &Options) -> Result<LogOptions, ConfigError> {
         "zap" => {}
         "capnslog" => return Err(ConfigError::invalid("--logger=capnslog is removed in v3.5")),
         other => {
-            return Err(ConfigError::invalid(format!(
-                "unknown logger option {other:?}"
-            )));
+            return Err(ConfigError::invalid(format!("unknown logger option {other:?}")));
         }
     }
     let outputs = &options.log_outputs;
     // The command line's empty text is one empty name; an empty list in the file keeps the default.
     if outputs.iter().any(String::is_empty) {
-        return Err(ConfigError::invalid(
-            "open sink \"\": open : no such file or directory",
-        ));
+        return Err(ConfigError::invalid("open sink \"\": open : no such file or directory"));
     }
     if outputs.len() > 1 && outputs.iter().any(|output| output == "default") {
-        return Err(ConfigError::invalid(
-            "multi logoutput for \"default\" is not supported yet",
-        ));
+        return Err(ConfigError::invalid("multi logoutput for \"default\" is not supported yet"));
     }
-    let mut outputs: Vec<LogOutput> = outputs
-        .iter()
-        .map(|output| LogOutput::parse(output))
-        .collect();
+    let mut outputs: Vec<LogOutput> =
+        outputs.iter().map(|output| LogOutput::parse(output)).collect();
     if outputs.is_empty() {
         outputs.push(LogOutput::Stderr);
     }
@@ -129,10 +121,7 @@ fn check_rotation(
     if !options.enable_log_rotation {
         return Ok(None);
     }
-    let files = outputs
-        .iter()
-        .filter(|output| matches!(output, LogOutput::File(_)))
-        .count();
+    let files = outputs.iter().filter(|output| matches!(output, LogOutput::File(_))).count();
     if files > 1 || (files == 0 && outputs.len() == 1) {
         return Err(ConfigError::invalid(
             "--log-outputs requires a single file path when --log-rotate-config-json is defined",
@@ -164,11 +153,7 @@ fn resolve_advertised_urls(
             &mut options.initial_advertise_peer_urls,
             "initial-advertise-peer-urls",
         ),
-        (
-            &options.listen_client_urls,
-            &mut options.advertise_client_urls,
-            "advertise-client-urls",
-        ),
+        (&options.listen_client_urls, &mut options.advertise_client_urls, "advertise-client-urls"),
     ] {
         let is_default = metastore_network::join(advertised) == default_of(name);
         if !is_default || listen.first().is_none_or(|url| url.host != "0.0.0.0") {
@@ -265,9 +250,7 @@ fn check_bootstrap_options(options: &Options, settings: &Settings) -> Result<(),
         ));
     }
     if endpoints.iter().any(|endpoint| endpoint.trim().is_empty()) {
-        return Err(ConfigError::invalid(
-            "--discovery-endpoints must not contain empty endpoints",
-        ));
+        return Err(ConfigError::invalid("--discovery-endpoints must not contain empty endpoints"));
     }
     Ok(())
 }
@@ -276,14 +259,10 @@ fn check_times(options: &Options) -> Result<(), ConfigError> {
     let heartbeat = options.heartbeat_interval.as_millis();
     let election = options.election_timeout.as_millis();
     if heartbeat == 0 {
-        return Err(ConfigError::invalid(
-            "--heartbeat-interval must be >0 (set to 0ms)",
-        ));
+        return Err(ConfigError::invalid("--heartbeat-interval must be >0 (set to 0ms)"));
     }
     if election == 0 {
-        return Err(ConfigError::invalid(
-            "--election-timeout must be >0 (set to 0ms)",
-        ));
+        return Err(ConfigError::invalid("--election-timeout must be >0 (set to 0ms)"));
     }
     if heartbeat * HEARTBEATS_PER_ELECTION > election {
         return Err(ConfigError::invalid(format!(
@@ -314,9 +293,7 @@ fn check_auto_compaction(options: &Options) -> Result<AutoCompaction, ConfigErro
         "periodic" | "revision" => {}
         "" => return Err(ConfigError::invalid("undefined auto-compaction-mode")),
         other => {
-            return Err(ConfigError::invalid(format!(
-                "unknown auto-compaction-mode {other:?}"
-            )));
+            return Err(ConfigError::invalid(format!("unknown auto-compaction-mode {other:?}")));
         }
     }
     let text = match options.auto_compaction_retention.as_str() {
@@ -427,11 +404,7 @@ fn check_supported(
     for gate in options.feature_gates.changed_without_effect() {
         notices.push(Notice::info("feature gate is accepted and has no effect").with("gate", gate));
     }
-    if options
-        .log_outputs
-        .iter()
-        .any(|output| output == "systemd/journal")
-    {
+    if options.log_outputs.iter().any(|output| output == "systemd/journal") {
         notices.push(Notice::warn(
             "--log-outputs=systemd/journal writes to the standard error output, which systemd puts into the journal",
         ));
@@ -441,15 +414,9 @@ fn check_supported(
 
 fn check_follow(options: &Options) -> Result<(), ConfigError> {
     if options.follow_user.is_empty() != options.follow_password_file.as_os_str().is_empty() {
-        return Err(ConfigError::invalid(
-            "--follow-user and --follow-password-file go together",
-        ));
+        return Err(ConfigError::invalid("--follow-user and --follow-password-file go together"));
     }
-    let address = |url: &str| {
-        url.split_once("://")
-            .map_or(url, |(_, rest)| rest)
-            .to_owned()
-    };
+    let address = |url: &str| url.split_once("://").map_or(url, |(_, rest)| rest).to_owned();
     let own = options.listen_client_urls.iter();
     let own: Vec<String> = own.map(|url| address(&url.to_string())).collect();
     let followed = &options.follow_endpoints;
@@ -468,10 +435,7 @@ fn warn_of_sizes(options: &Options, notices: &mut Vec<Notice>) {
         notices.push(
             Notice::warn("quota exceeds the maximum value that etcd recommends")
                 .with("given-quota-size-bytes", &quota.to_string())
-                .with(
-                    "recommended-maximum-quota-size-bytes",
-                    &QUOTA_WARNING_BYTES.to_string(),
-                ),
+                .with("recommended-maximum-quota-size-bytes", &QUOTA_WARNING_BYTES.to_string()),
         );
     }
     let request = options.max_request_bytes;
@@ -479,10 +443,7 @@ fn warn_of_sizes(options: &Options, notices: &mut Vec<Notice>) {
         notices.push(
             Notice::warn("exceeded recommended request limit")
                 .with("max-request-bytes", &request.to_string())
-                .with(
-                    "recommended-request-bytes",
-                    &REQUEST_WARNING_BYTES.to_string(),
-                ),
+                .with("recommended-request-bytes", &REQUEST_WARNING_BYTES.to_string()),
         );
     }
 }
@@ -493,9 +454,7 @@ fn resolve_data_dir(program: &str, options: &mut Options, notices: &mut Vec<Noti
     if !options.data_dir.as_os_str().is_empty() {
         return;
     }
-    let is_etcd = Path::new(program)
-        .file_stem()
-        .is_some_and(|stem| stem == "etcd");
+    let is_etcd = Path::new(program).file_stem().is_some_and(|stem| stem == "etcd");
     let suffix = if is_etcd { "etcd" } else { "metastore" };
     let directory = format!("{}.{suffix}", options.name);
     notices.push(Notice::warn("'data-dir' was empty; using default").with("data-dir", &directory));

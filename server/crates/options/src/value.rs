@@ -59,11 +59,9 @@ impl Kind {
             Self::Urls => "URLs".to_owned(),
             Self::UrlsOrStar => "URLs or `*`".to_owned(),
             Self::Set | Self::List => "comma list".to_owned(),
-            Self::Choice(words) => words
-                .iter()
-                .map(|word| format!("`{word}`"))
-                .collect::<Vec<_>>()
-                .join(" or "),
+            Self::Choice(words) => {
+                words.iter().map(|word| format!("`{word}`")).collect::<Vec<_>>().join(" or ")
+            }
             Self::FeatureGates => "`Name=true,…`".to_owned(),
             Self::Legacy => "nothing".to_owned(),
         }
@@ -109,12 +107,9 @@ impl Kind {
             Self::Duration => Value::Duration(parse_duration(text)?),
             Self::Urls => Value::Urls(ListenUrl::parse_list(text)?),
             Self::UrlsOrStar if text == "*" => Value::List(vec![text.to_owned()]),
-            Self::UrlsOrStar => Value::List(
-                ListenUrl::parse_list(text)?
-                    .iter()
-                    .map(ToString::to_string)
-                    .collect(),
-            ),
+            Self::UrlsOrStar => {
+                Value::List(ListenUrl::parse_list(text)?.iter().map(ToString::to_string).collect())
+            }
             Self::Set => {
                 let mut words = split_list(text);
                 words.sort();
@@ -135,11 +130,7 @@ impl Kind {
 }
 
 fn split_list(text: &str) -> Vec<String> {
-    if text.is_empty() {
-        Vec::new()
-    } else {
-        text.split(',').map(str::to_owned).collect()
-    }
+    if text.is_empty() { Vec::new() } else { text.split(',').map(str::to_owned).collect() }
 }
 
 /// A value of an option.
@@ -257,9 +248,6 @@ mod tests {
         for text in ["", "-1", "x", "0x", "08", "1.5"] {
             assert!(parse_unsigned(text).is_err(), "{text}");
         }
-        assert_eq!(
-            parse_unsigned("99999999999999999999"),
-            Err("value out of range".to_owned())
-        );
+        assert_eq!(parse_unsigned("99999999999999999999"), Err("value out of range".to_owned()));
     }
 }

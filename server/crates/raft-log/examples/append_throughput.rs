@@ -28,8 +28,7 @@ impl Observer for Totals {
     fn synced(&self, duration: Duration) {
         self.syncs.fetch_add(1, Ordering::Relaxed);
         let nanoseconds = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
-        self.sync_nanoseconds
-            .fetch_add(nanoseconds, Ordering::Relaxed);
+        self.sync_nanoseconds.fetch_add(nanoseconds, Ordering::Relaxed);
     }
 }
 
@@ -40,14 +39,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let in_flight: usize = arguments.next().map_or(Ok(256), |text| text.parse())?;
 
     let totals = Arc::new(Totals::default());
-    let options = LogOptions {
-        observer: Some(totals.clone()),
-        ..LogOptions::default()
-    };
-    let identity = LogIdentity {
-        cluster_id: 1,
-        member_id: 1,
-    };
+    let options = LogOptions { observer: Some(totals.clone()), ..LogOptions::default() };
+    let identity = LogIdentity { cluster_id: 1, member_id: 1 };
     let opening = Instant::now();
     let log = RaftLog::open(Arc::new(RealDisk), directory.as_ref(), identity, options)?;
     println!("opened in {:?}", opening.elapsed());
@@ -62,11 +55,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     for index in first..first + entries {
         slots.recv()?;
         let slot = slot.clone();
-        let entry = LogEntry {
-            index,
-            term: 1,
-            payload: Bytes::from(vec![7; PAYLOAD_BYTES]),
-        };
+        let entry = LogEntry { index, term: 1, payload: Bytes::from(vec![7; PAYLOAD_BYTES]) };
         log.append(
             vec![entry],
             Box::new(move |result| {
@@ -75,10 +64,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             }),
         );
         if index % 10_000 == 9_999 {
-            let up_to = LogPosition {
-                term: 1,
-                index: index.saturating_sub(15_000),
-            };
+            let up_to = LogPosition { term: 1, index: index.saturating_sub(15_000) };
             log.purge(up_to, Box::new(|result| result.expect("the disk works")));
         }
     }

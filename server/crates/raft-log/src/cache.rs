@@ -31,10 +31,7 @@ pub(crate) struct EntryCache {
 
 impl EntryCache {
     pub fn new(limit_bytes: usize) -> Self {
-        Self {
-            limit_bytes,
-            ..Self::default()
-        }
+        Self { limit_bytes, ..Self::default() }
     }
 
     /// First index in memory; None when it holds nothing.
@@ -67,11 +64,7 @@ impl EntryCache {
         };
         self.bytes += entries.iter().map(cost).sum::<usize>();
         self.entries.extend(entries.iter().cloned());
-        self.unwritten.push_back(UnwrittenRun {
-            ticket,
-            first: first.index,
-            last: last.index,
-        });
+        self.unwritten.push_back(UnwrittenRun { ticket, first: first.index, last: last.index });
     }
 
     /// Forgets entries from `next` on.
@@ -92,11 +85,7 @@ impl EntryCache {
 
     /// Forgets entries before `first`.
     pub fn purge(&mut self, first: u64) {
-        while self
-            .entries
-            .front()
-            .is_some_and(|entry| entry.index < first)
-        {
+        while self.entries.front().is_some_and(|entry| entry.index < first) {
             self.drop_front();
         }
         while self.unwritten.front().is_some_and(|run| run.last < first) {
@@ -106,19 +95,12 @@ impl EntryCache {
 
     /// All appends up to a ticket are in the files: the oldest entries may be dropped.
     pub fn written(&mut self, ticket: u64) {
-        while self
-            .unwritten
-            .front()
-            .is_some_and(|run| run.ticket <= ticket)
-        {
+        while self.unwritten.front().is_some_and(|run| run.ticket <= ticket) {
             self.unwritten.pop_front();
         }
         let keep_from = self.unwritten.front().map_or(u64::MAX, |run| run.first);
         while self.bytes > self.limit_bytes
-            && self
-                .entries
-                .front()
-                .is_some_and(|entry| entry.index < keep_from)
+            && self.entries.front().is_some_and(|entry| entry.index < keep_from)
         {
             self.drop_front();
         }
@@ -141,17 +123,12 @@ pub(crate) struct ReadBudget {
 
 impl ReadBudget {
     pub fn new(max_bytes: usize) -> Self {
-        Self {
-            rest_bytes: Some(max_bytes),
-            started: false,
-        }
+        Self { rest_bytes: Some(max_bytes), started: false }
     }
 
     /// Whether an entry with a payload of this size may be returned.
     pub fn take(&mut self, payload_bytes: usize) -> bool {
-        self.rest_bytes = self
-            .rest_bytes
-            .and_then(|rest| rest.checked_sub(payload_bytes));
+        self.rest_bytes = self.rest_bytes.and_then(|rest| rest.checked_sub(payload_bytes));
         let first = !self.started;
         self.started = true;
         first || self.rest_bytes.is_some()
@@ -166,11 +143,7 @@ mod tests {
 
     fn entries(first: u64, count: u64) -> Vec<LogEntry> {
         (first..first + count)
-            .map(|index| LogEntry {
-                index,
-                term: 1,
-                payload: Bytes::from_static(b"payload"),
-            })
+            .map(|index| LogEntry { index, term: 1, payload: Bytes::from_static(b"payload") })
             .collect()
     }
 

@@ -38,10 +38,7 @@ impl LogDirectory {
     /// Makes a spare segment of zeros. `stop`: the log is used meanwhile, and may end this early, without a spare.
     pub fn make_spare(&self, bytes: u64, stop: Option<&AtomicBool>) -> Result<(), LogError> {
         let unfinished = self.file_path(UNFINISHED_SPARE_NAME);
-        let file = self
-            .disk
-            .create(&unfinished)
-            .map_err(LogError::io("create", &unfinished))?;
+        let file = self.disk.create(&unfinished).map_err(LogError::io("create", &unfinished))?;
         let made = self.fill_spare(&unfinished, &*file, bytes, stop);
         if made.is_err() {
             // On a full disk the half-made file would take space that other files need. The error
@@ -76,9 +73,7 @@ impl LogDirectory {
             }
         }
         let spare = self.file_path(SPARE_NAME);
-        self.disk
-            .rename(unfinished, &spare)
-            .map_err(LogError::io("rename", unfinished))?;
+        self.disk.rename(unfinished, &spare).map_err(LogError::io("rename", unfinished))?;
         self.sync()
     }
 
@@ -96,10 +91,7 @@ impl LogDirectory {
         if !spare_ready || !self.spare_has_length(&spare, header.segment_bytes)? {
             self.make_spare(header.segment_bytes, None)?;
         }
-        let file = self
-            .disk
-            .open(&spare)
-            .map_err(LogError::io("open", &spare))?;
+        let file = self.disk.open(&spare).map_err(LogError::io("open", &spare))?;
         let mut head = Vec::with_capacity(HEAD_BYTES);
         head.extend_from_slice(&header.encode());
         head.extend_from_slice(records);
@@ -109,26 +101,16 @@ impl LogDirectory {
         );
         head.resize(HEAD_BYTES, 0);
         let path = self.segment_path(header.sequence);
-        file.write_at(&head, 0)
-            .map_err(LogError::io("write the header of", &spare))?;
+        file.write_at(&head, 0).map_err(LogError::io("write the header of", &spare))?;
         file.sync_data().map_err(LogError::io("sync", &spare))?;
-        self.disk
-            .rename(&spare, &path)
-            .map_err(LogError::io("rename the spare to", &path))?;
+        self.disk.rename(&spare, &path).map_err(LogError::io("rename the spare to", &path))?;
         self.sync()?;
-        Ok(Arc::new(Segment {
-            sequence: header.sequence,
-            path,
-            file,
-            bytes: header.segment_bytes,
-        }))
+        Ok(Arc::new(Segment { sequence: header.sequence, path, file, bytes: header.segment_bytes }))
     }
 
     fn spare_has_length(&self, spare: &Path, bytes: u64) -> Result<bool, LogError> {
         let file = self.disk.open(spare).map_err(LogError::io("open", spare))?;
-        let length = file
-            .length()
-            .map_err(LogError::io("get the length of", spare))?;
+        let length = file.length().map_err(LogError::io("get the length of", spare))?;
         Ok(length == bytes)
     }
 
@@ -145,8 +127,6 @@ impl LogDirectory {
 
     /// Makes the names durable.
     pub fn sync(&self) -> Result<(), LogError> {
-        self.disk
-            .sync_directory(&self.path)
-            .map_err(LogError::io("sync the directory", &self.path))
+        self.disk.sync_directory(&self.path).map_err(LogError::io("sync the directory", &self.path))
     }
 }

@@ -105,19 +105,11 @@ impl LogError {
 
     pub(crate) fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
         let path = path.to_owned();
-        move |source| Self::Io {
-            action,
-            path,
-            source,
-        }
+        move |source| Self::Io { action, path, source }
     }
 
     pub(crate) fn corrupt(path: &Path, offset: u64, reason: impl Into<String>) -> Self {
-        Self::Corrupt {
-            path: path.to_owned(),
-            offset,
-            reason: reason.into(),
-        }
+        Self::Corrupt { path: path.to_owned(), offset, reason: reason.into() }
     }
 
     /// Kind for the `io::Error` that completions get.

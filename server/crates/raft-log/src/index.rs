@@ -25,11 +25,7 @@ pub(crate) struct SparseIndex {
 
 impl SparseIndex {
     pub fn push(&mut self, point: Point) {
-        debug_assert!(
-            self.points
-                .back()
-                .is_none_or(|last| last.index < point.index)
-        );
+        debug_assert!(self.points.back().is_none_or(|last| last.index < point.index));
         self.points.push_back(point);
     }
 

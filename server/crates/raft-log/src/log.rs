@@ -142,9 +142,7 @@ impl RaftLog {
     }
 
     fn new(shared: Arc<Shared>, driver: Driver) -> Self {
-        Self {
-            handle: Arc::new(Handle { shared, driver }),
-        }
+        Self { handle: Arc::new(Handle { shared, driver }) }
     }
 
     /// Decides which thread writes requests in the mode of [`RaftLog::open`]: the writer thread (the default), or the thread
@@ -207,10 +205,8 @@ impl RaftLog {
             check_append(&inner.state, &entries)?;
             inner.state.last = Some(last.position());
             inner.cache.append(ticket, &entries);
-            let bytes = entries
-                .iter()
-                .map(|entry| entry_record_bytes(entry.payload.len()) as usize)
-                .sum();
+            let bytes =
+                entries.iter().map(|entry| entry_record_bytes(entry.payload.len()) as usize).sum();
             Ok((Request::Append(entries), bytes))
         });
     }
@@ -331,24 +327,15 @@ impl RaftLog {
     ) -> Result<(), LogError> {
         let (segment, point, end) = {
             let inner = self.handle.shared.inner.lock();
-            inner.check_usable().map_err(|failure| LogError::Failed {
-                reason: failure.message,
-            })?;
+            inner.check_usable().map_err(|failure| LogError::Failed { reason: failure.message })?;
             match inner.state.purged {
                 Some(purged) if next <= purged.index => return Err(LogError::Purged { purged }),
                 _ => {}
             }
-            let missing = LogError::Missing {
-                index: next,
-                last: inner.state.last,
-            };
+            let missing = LogError::Missing { index: next, last: inner.state.last };
             let Some(log_end) = next_index(inner.state.last).filter(|end| next < *end) else {
                 // The end of the log ends an answer; only its start must exist.
-                return if entries.is_empty() {
-                    Err(missing)
-                } else {
-                    Ok(())
-                };
+                return if entries.is_empty() { Err(missing) } else { Ok(()) };
             };
             if inner.cache.first().is_some_and(|first| next >= first) {
                 inner.cache.collect(next, to, budget, entries);
@@ -436,21 +423,13 @@ impl RaftLog {
         inner.last_ticket = ticket;
         let bytes = bytes + REQUEST_OVERHEAD_BYTES;
         let queued_bytes = shared.queued_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        inner.queue.push(Operation {
-            ticket,
-            request,
-            done,
-            bytes,
-        });
+        inner.queue.push(Operation { ticket, request, done, bytes });
         if queued_bytes > shared.options.queue_bytes_max {
             let message = format!(
                 "raft log: the disk is too far behind: {queued_bytes} bytes wait to be written"
             );
             tracing::error!("{message}");
-            inner.failure = Some(Arc::new(Failure {
-                kind: io::ErrorKind::TimedOut,
-                message,
-            }));
+            inner.failure = Some(Arc::new(Failure { kind: io::ErrorKind::TimedOut, message }));
         }
         if wake_thread && inner.writer_waits {
             inner.writer_waits = false;
@@ -532,22 +511,13 @@ fn open_parts(
     background_threads: bool,
 ) -> Result<(Arc<Shared>, Writer), LogError> {
     check_options(&options)?;
-    disk.create_directory(path)
-        .map_err(LogError::io("create the directory", path))?;
+    disk.create_directory(path).map_err(LogError::io("create the directory", path))?;
     let lock_path = path.join(LOCK_NAME);
-    let lock = disk
-        .lock(&lock_path)
-        .map_err(|source| match source.kind() {
-            io::ErrorKind::WouldBlock => LogError::Locked {
-                path: lock_path.clone(),
-            },
-            _ => LogError::io("lock", &lock_path)(source),
-        })?;
-    let directory = LogDirectory {
-        disk,
-        path: path.to_owned(),
-        identity,
-    };
+    let lock = disk.lock(&lock_path).map_err(|source| match source.kind() {
+        io::ErrorKind::WouldBlock => LogError::Locked { path: lock_path.clone() },
+        _ => LogError::io("lock", &lock_path)(source),
+    })?;
+    let directory = LogDirectory { disk, path: path.to_owned(), identity };
     let recovered = recover(&directory, options.segment_bytes)?;
     let shared = Arc::new(Shared {
         inner: Mutex::new(Inner {
@@ -565,13 +535,7 @@ fn open_parts(
         queued_bytes: AtomicUsize::new(0),
         options,
     });
-    let writer = Writer::new(
-        shared.clone(),
-        directory,
-        lock,
-        &recovered,
-        background_threads,
-    );
+    let writer = Writer::new(shared.clone(), directory, lock, &recovered, background_threads);
     Ok((shared, writer))
 }
 
@@ -624,9 +588,7 @@ fn read_stretch(
     let mut offset = point.offset;
     let mut expected = point.index;
     while expected < end {
-        let record = window
-            .record(offset)
-            .map_err(LogError::io("read", &segment.path))?;
+        let record = window.record(offset).map_err(LogError::io("read", &segment.path))?;
         let Some((header, payload)) = record else {
             let reason = format!("no valid record where entry {expected} was written");
             return Err(LogError::corrupt(&segment.path, offset, reason));

@@ -163,41 +163,26 @@ pub(crate) fn decode_position(payload: &[u8]) -> Option<LogPosition> {
     if payload.len() < ENTRY_PREFIX_BYTES {
         return None;
     }
-    let position = LogPosition {
-        index: u64_at(payload, 0),
-        term: u64_at(payload, 8),
-    };
+    let position = LogPosition { index: u64_at(payload, 0), term: u64_at(payload, 8) };
     // No entry could follow it, so it cannot be genuine.
     (position.index != u64::MAX).then_some(position)
 }
 
 /// Callers have checked the length.
 pub(crate) fn u32_at(bytes: &[u8], offset: usize) -> u32 {
-    u32::from_le_bytes(
-        *bytes[offset..]
-            .first_chunk()
-            .expect("the caller checked the length"),
-    )
+    u32::from_le_bytes(*bytes[offset..].first_chunk().expect("the caller checked the length"))
 }
 
 /// Callers have checked the length.
 pub(crate) fn u64_at(bytes: &[u8], offset: usize) -> u64 {
-    u64::from_le_bytes(
-        *bytes[offset..]
-            .first_chunk()
-            .expect("the caller checked the length"),
-    )
+    u64::from_le_bytes(*bytes[offset..].first_chunk().expect("the caller checked the length"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const FRAME: Frame = Frame {
-        seed: 7,
-        group: 42,
-        group_start: 4096,
-    };
+    const FRAME: Frame = Frame { seed: 7, group: 42, group_start: 4096 };
 
     #[test]
     fn a_record_reads_back_as_it_was_written() {

@@ -45,16 +45,11 @@ pub(crate) struct Recovered {
 
 /// Opens the segments of a directory, or starts the first one.
 pub(crate) fn recover(directory: &LogDirectory, segment_bytes: u64) -> Result<Recovered, LogError> {
-    let names = directory
-        .disk
-        .list(&directory.path)
-        .map_err(LogError::io("list", &directory.path))?;
+    let names =
+        directory.disk.list(&directory.path).map_err(LogError::io("list", &directory.path))?;
     if names.iter().any(|name| name == UNFINISHED_SPARE_NAME) {
         let path = directory.file_path(UNFINISHED_SPARE_NAME);
-        directory
-            .disk
-            .remove(&path)
-            .map_err(LogError::io("remove", &path))?;
+        directory.disk.remove(&path).map_err(LogError::io("remove", &path))?;
     }
     let spare_ready = names.iter().any(|name| name == SPARE_NAME);
     let mut sequences: Vec<u64> = names.iter().filter_map(|name| sequence_of(name)).collect();
@@ -76,9 +71,7 @@ pub(crate) fn recover(directory: &LogDirectory, segment_bytes: u64) -> Result<Re
     // The records may have been read from the page cache of a process that was killed before its
     // sync. From here on they count as durable, so they are synced.
     let last = active_segment(&recovered.segments);
-    last.file
-        .sync_data()
-        .map_err(LogError::io("sync", &last.path))?;
+    last.file.sync_data().map_err(LogError::io("sync", &last.path))?;
     directory.sync()?;
     Ok(recovered)
 }
@@ -94,10 +87,7 @@ pub(crate) fn active_segment(segments: &BTreeMap<u64, Arc<Segment>>) -> Arc<Segm
 /// A new log beside foreign files is more likely a wrong path than an intention.
 fn refuse_foreign_directory(directory: &LogDirectory, names: &[String]) -> Result<(), LogError> {
     let known = [LOCK_NAME, SPARE_NAME, UNFINISHED_SPARE_NAME, "lost+found"];
-    match names
-        .iter()
-        .find(|name| !known.contains(&name.as_str()) && !name.starts_with('.'))
-    {
+    match names.iter().find(|name| !known.contains(&name.as_str()) && !name.starts_with('.')) {
         Some(name) => Err(LogError::Foreign {
             path: directory.file_path(name),
             reason: "a new log needs an empty directory",
@@ -137,44 +127,24 @@ fn read_segments(directory: &LogDirectory, sequences: &[u64]) -> Result<Recovere
     let mut opened = Vec::with_capacity(sequences.len());
     for &sequence in sequences {
         let path = directory.segment_path(sequence);
-        let file = directory
-            .disk
-            .open(&path)
-            .map_err(LogError::io("open", &path))?;
+        let file = directory.disk.open(&path).map_err(LogError::io("open", &path))?;
         let header = SegmentHeader::read(&*file, &path, sequence, directory.identity)?;
-        let segment = Arc::new(Segment {
-            sequence,
-            path,
-            file,
-            bytes: header.segment_bytes,
-        });
+        let segment = Arc::new(Segment { sequence, path, file, bytes: header.segment_bytes });
         opened.push((segment, header));
     }
     let (oldest, oldest_header) = opened.first().expect("there is at least one segment");
-    let mut replay = Replay {
-        next: oldest_header.first_index,
-        ..Replay::default()
-    };
+    let mut replay = Replay { next: oldest_header.first_index, ..Replay::default() };
     for (position, (segment, header)) in opened.iter().enumerate() {
         let successor = opened.get(position + 1).map(|(_, header)| header);
         replay.read_segment(segment, header, successor)?;
     }
     let state = replay.finish(&oldest.path, oldest.sequence)?;
-    let Replay {
-        index,
-        spacing,
-        offset,
-        group,
-        ..
-    } = replay;
+    let Replay { index, spacing, offset, group, .. } = replay;
     Ok(Recovered {
         state,
         index,
         spacing,
-        segments: opened
-            .into_iter()
-            .map(|(segment, _)| (segment.sequence, segment))
-            .collect(),
+        segments: opened.into_iter().map(|(segment, _)| (segment.sequence, segment)).collect(),
         offset,
         group: group + 1,
         spare_ready: false,
@@ -227,9 +197,7 @@ impl Replay {
         let mut window = Window::new(segment, RECOVERY_CHUNK_BYTES);
         let end = successor.map_or(segment.bytes, |successor| successor.previous_end);
         while self.offset < end {
-            let record = window
-                .record(self.offset)
-                .map_err(LogError::io("read", &segment.path))?;
+            let record = window.record(self.offset).map_err(LogError::io("read", &segment.path))?;
             let Some((header, payload)) = record else {
                 break;
             };
@@ -314,10 +282,7 @@ impl Replay {
                 .file
                 .read_at(&mut bytes, offset)
                 .map_err(LogError::io("read", &segment.path))?;
-            segment
-                .file
-                .write_at(&bytes, offset)
-                .map_err(LogError::io("write", &segment.path))?;
+            segment.file.write_at(&bytes, offset).map_err(LogError::io("write", &segment.path))?;
             offset += length;
         }
         Ok(())
@@ -356,11 +321,7 @@ impl Replay {
             ));
         }
         if self.spacing.wants(self.offset) {
-            self.index.push(Point {
-                index: position.index,
-                segment,
-                offset: self.offset,
-            });
+            self.index.push(Point { index: position.index, segment, offset: self.offset });
         }
         self.state.last = Some(position);
         self.next = Some(position.index + 1);
@@ -429,9 +390,7 @@ impl Replay {
         }
         // The hint may be about entries that were truncated later, or be wrong.
         let last = next_index(state.last);
-        state.committed = state
-            .committed
-            .filter(|committed| next_index(Some(*committed)) <= last);
+        state.committed = state.committed.filter(|committed| next_index(Some(*committed)) <= last);
         Ok(state)
     }
 }

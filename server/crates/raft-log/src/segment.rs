@@ -112,14 +112,8 @@ pub(crate) struct SegmentHeader {
 
 impl SegmentHeader {
     pub fn encode(&self) -> [u8; HEADER_BYTES as usize] {
-        let Self {
-            identity,
-            sequence,
-            first_index,
-            previous_end,
-            first_group,
-            segment_bytes,
-        } = *self;
+        let Self { identity, sequence, first_index, previous_end, first_group, segment_bytes } =
+            *self;
         let mut bytes = [0; HEADER_BYTES as usize];
         bytes[..8].copy_from_slice(MAGIC);
         bytes[8..12].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
@@ -162,10 +156,7 @@ impl SegmentHeader {
             return Err(LogError::corrupt(path, 0, "the header is damaged"));
         }
         Ok(Self {
-            identity: LogIdentity {
-                cluster_id: u64_at(bytes, 16),
-                member_id: u64_at(bytes, 24),
-            },
+            identity: LogIdentity { cluster_id: u64_at(bytes, 16), member_id: u64_at(bytes, 24) },
             sequence: u64_at(bytes, 32),
             first_index: Some(u64_at(bytes, 40)).filter(|index| *index != NO_INDEX),
             previous_end: u64_at(bytes, 48),
@@ -181,19 +172,12 @@ impl SegmentHeader {
         sequence: u64,
         identity: LogIdentity,
     ) -> Result<Self, LogError> {
-        let length = file
-            .length()
-            .map_err(LogError::io("get the length of", path))?;
+        let length = file.length().map_err(LogError::io("get the length of", path))?;
         if length < HEADER_BYTES {
-            return Err(LogError::corrupt(
-                path,
-                length,
-                "the file is shorter than a header",
-            ));
+            return Err(LogError::corrupt(path, length, "the file is shorter than a header"));
         }
         let mut bytes = [0; HEADER_BYTES as usize];
-        file.read_at(&mut bytes, 0)
-            .map_err(LogError::io("read", path))?;
+        file.read_at(&mut bytes, 0).map_err(LogError::io("read", path))?;
         let header = Self::decode(&bytes, path)?;
         let ids = [
             ("cluster", header.identity.cluster_id, identity.cluster_id),
@@ -238,12 +222,7 @@ pub(crate) struct Window<'a> {
 impl<'a> Window<'a> {
     /// `chunk_bytes`: how much is read at once, at least.
     pub fn new(segment: &'a Segment, chunk_bytes: usize) -> Self {
-        Self {
-            segment,
-            buffer: Vec::new(),
-            start: 0,
-            chunk_bytes,
-        }
+        Self { segment, buffer: Vec::new(), start: 0, chunk_bytes }
     }
 
     /// The bytes at an offset; None when the segment ends before.
@@ -295,9 +274,8 @@ impl<'a> Window<'a> {
         while offset + RECORD_HEADER_BYTES as u64 <= self.segment.bytes {
             let rest = self.segment.bytes - offset;
             let length = rest.min(self.chunk_bytes.max(RECORD_HEADER_BYTES) as u64) as usize;
-            let chunk = self
-                .bytes(offset, length)?
-                .expect("the length was cut to the rest of the segment");
+            let chunk =
+                self.bytes(offset, length)?.expect("the length was cut to the rest of the segment");
             let limit = length - RECORD_HEADER_BYTES;
             let candidate = (0..=limit).step_by(8).find(|position| {
                 RecordHeader::parse(&chunk[*position..]).is_some_and(|header| {
@@ -329,10 +307,7 @@ mod tests {
     fn a_header_reads_back_as_it_was_written() {
         for first_index in [None, Some(0), Some(77)] {
             let header = SegmentHeader {
-                identity: LogIdentity {
-                    cluster_id: 1,
-                    member_id: 2,
-                },
+                identity: LogIdentity { cluster_id: 1, member_id: 2 },
                 sequence: 3,
                 first_index,
                 previous_end: 4,
@@ -347,12 +322,7 @@ mod tests {
     #[test]
     fn only_full_names_are_segments() {
         assert_eq!(sequence_of(&segment_name(0x1f)), Some(0x1f));
-        for name in [
-            "1.log",
-            "spare",
-            "000000000000001F.log",
-            "000000000000001f.wal",
-        ] {
+        for name in ["1.log", "spare", "000000000000001F.log", "000000000000001f.wal"] {
             assert_eq!(sequence_of(name), None, "{name}");
         }
     }

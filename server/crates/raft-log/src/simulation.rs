@@ -180,14 +180,7 @@ impl SimulatedDisk {
         let file = state.next_file;
         state.next_file += 1;
         let durable_length = content.len();
-        state.files.insert(
-            file,
-            FileState {
-                content,
-                durable_length,
-                ..FileState::default()
-            },
-        );
+        state.files.insert(file, FileState { content, durable_length, ..FileState::default() });
         state.names.insert(path.to_owned(), file);
         state.durable_names.insert(path.to_owned(), file);
     }
@@ -267,10 +260,7 @@ impl State {
     }
 
     fn used_bytes(&self) -> u64 {
-        self.files
-            .values()
-            .map(|file| file.content.len() as u64)
-            .sum()
+        self.files.values().map(|file| file.content.len() as u64).sum()
     }
 }
 
@@ -289,10 +279,10 @@ impl FileState {
         }
         for sector in offset / SECTOR_BYTES..end.div_ceil(SECTOR_BYTES) {
             let before = self.sector(sector);
-            let unsynced = self.unsynced.entry(sector).or_insert(UnsyncedSector {
-                versions: Vec::new(),
-                dirty: true,
-            });
+            let unsynced = self
+                .unsynced
+                .entry(sector)
+                .or_insert(UnsyncedSector { versions: Vec::new(), dirty: true });
             unsynced.versions.push(before);
             unsynced.dirty = true;
         }
@@ -369,10 +359,7 @@ impl Disk for SimulatedDisk {
         let file = state.next_file;
         state.next_file += 1;
         state.files.insert(file, FileState::default());
-        state.change_names(NameChange::Create {
-            path: path.to_owned(),
-            file,
-        })?;
+        state.change_names(NameChange::Create { path: path.to_owned(), file })?;
         Ok(state.handle(&self.state, file))
     }
 
@@ -382,10 +369,7 @@ impl Disk for SimulatedDisk {
         if !state.names.contains_key(from) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        state.change_names(NameChange::Rename {
-            from: from.to_owned(),
-            to: to.to_owned(),
-        })
+        state.change_names(NameChange::Rename { from: from.to_owned(), to: to.to_owned() })
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
@@ -394,9 +378,7 @@ impl Disk for SimulatedDisk {
         if !state.names.contains_key(path) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        state.change_names(NameChange::Remove {
-            path: path.to_owned(),
-        })
+        state.change_names(NameChange::Remove { path: path.to_owned() })
     }
 
     fn sync_directory(&self, path: &Path) -> io::Result<()> {
@@ -427,11 +409,7 @@ impl Disk for SimulatedDisk {
         }
         let generation = state.generation;
         state.locks.insert(path.to_owned(), generation);
-        Ok(Box::new(SimulatedLock {
-            state: self.state.clone(),
-            path: path.to_owned(),
-            generation,
-        }))
+        Ok(Box::new(SimulatedLock { state: self.state.clone(), path: path.to_owned(), generation }))
     }
 }
 
@@ -481,9 +459,8 @@ impl DiskFile for SimulatedFile {
         self.check_alive(&state)?;
         let offset = offset as usize;
         let content = &state.files[&self.file].content;
-        let bytes = content
-            .get(offset..offset + buffer.len())
-            .ok_or(io::ErrorKind::UnexpectedEof)?;
+        let bytes =
+            content.get(offset..offset + buffer.len()).ok_or(io::ErrorKind::UnexpectedEof)?;
         buffer.copy_from_slice(bytes);
         Ok(())
     }

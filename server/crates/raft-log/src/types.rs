@@ -20,10 +20,7 @@ pub struct LogEntry {
 impl LogEntry {
     /// Term and index of the entry.
     pub fn position(&self) -> LogPosition {
-        LogPosition {
-            term: self.term,
-            index: self.index,
-        }
+        LogPosition { term: self.term, index: self.index }
     }
 }
 
@@ -159,13 +156,7 @@ impl Default for LogOptions {
 
 impl fmt::Debug for LogOptions {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            segment_bytes,
-            cache_bytes,
-            queue_bytes_max,
-            unsafe_no_sync,
-            observer,
-        } = self;
+        let Self { segment_bytes, cache_bytes, queue_bytes_max, unsafe_no_sync, observer } = self;
         formatter
             .debug_struct("LogOptions")
             .field("segment_bytes", segment_bytes)

@@ -220,10 +220,7 @@ impl Writer {
         match self.write_operations() {
             Ok(()) => Step::Worked,
             Err(error) => {
-                self.fail(Failure {
-                    kind: error.kind(),
-                    message: error.full_message(),
-                });
+                self.fail(Failure { kind: error.kind(), message: error.full_message() });
                 Step::Failed
             }
         }
@@ -243,10 +240,7 @@ impl Writer {
             && self.dirty
             && let Err(error) = self.sync()
         {
-            self.fail(Failure {
-                kind: error.kind(),
-                message: error.full_message(),
-            });
+            self.fail(Failure { kind: error.kind(), message: error.full_message() });
         }
     }
 
@@ -263,10 +257,7 @@ impl Writer {
         tracing::error!("{}", failure.message);
         let failure = {
             let mut inner = self.shared.inner.lock();
-            inner
-                .failure
-                .get_or_insert_with(|| Arc::new(failure))
-                .clone()
+            inner.failure.get_or_insert_with(|| Arc::new(failure)).clone()
         };
         self.complete_with_failure(&failure);
     }
@@ -291,12 +282,7 @@ impl Writer {
 
     fn write_operations(&mut self) -> Result<(), LogError> {
         while let Some(operation) = self.operations.pop_front() {
-            let Operation {
-                ticket,
-                request,
-                done,
-                bytes,
-            } = operation;
+            let Operation { ticket, request, done, bytes } = operation;
             if let Err(error) = self.encode(&request) {
                 self.completions.extend(done);
                 return Err(error);
@@ -316,8 +302,7 @@ impl Writer {
             Request::Append(entries) => entries.iter().try_for_each(|entry| self.put_entry(entry)),
             Request::Vote(vote) => {
                 self.make_room(record_bytes(vote.len()))?;
-                self.frame()
-                    .put(&mut self.buffer, RecordKind::Vote, [vote, &[]]);
+                self.frame().put(&mut self.buffer, RecordKind::Vote, [vote, &[]]);
                 self.must_sync = true;
                 self.vote = Some(vote.clone());
                 self.records += 1;
@@ -333,9 +318,7 @@ impl Writer {
                 self.must_sync = true;
                 self.next = next_index(*last_kept);
                 self.spacing.force();
-                self.index_changes.push(IndexChange::Truncate {
-                    next: self.next.unwrap_or(0),
-                });
+                self.index_changes.push(IndexChange::Truncate { next: self.next.unwrap_or(0) });
                 Ok(())
             }
             Request::Purge(up_to) => {
@@ -349,8 +332,7 @@ impl Writer {
                     self.next = Some(first);
                     self.spacing.force();
                 }
-                self.index_changes
-                    .push(IndexChange::Purge { first, emptied });
+                self.index_changes.push(IndexChange::Purge { first, emptied });
                 Ok(())
             }
             Request::Nothing => Ok(()),
@@ -455,9 +437,7 @@ impl Writer {
             }
         }
         inner.cache.written(self.written_ticket);
-        self.shared
-            .queued_bytes
-            .fetch_sub(self.written_bytes, Ordering::Relaxed);
+        self.shared.queued_bytes.fetch_sub(self.written_bytes, Ordering::Relaxed);
         self.written_bytes = 0;
     }
 
@@ -465,10 +445,7 @@ impl Writer {
     fn sync(&mut self) -> Result<(), LogError> {
         if !self.shared.options.unsafe_no_sync {
             let started = Instant::now();
-            self.segment
-                .file
-                .sync_data()
-                .map_err(LogError::io("sync", &self.segment.path))?;
+            self.segment.file.sync_data().map_err(LogError::io("sync", &self.segment.path))?;
             if let Some(observer) = &self.shared.options.observer {
                 observer.synced(started.elapsed());
             }
@@ -500,18 +477,14 @@ impl Writer {
             segment_bytes: self.next_segment_bytes().max(needed),
         };
         let records = self.encode_state(&header);
-        self.segment = self
-            .directory
-            .start_segment(&header, &records, self.spare_ready)?;
+        self.segment = self.directory.start_segment(&header, &records, self.spare_ready)?;
         self.spare_ready = false;
         self.offset = HEADER_BYTES + records.len() as u64;
         self.group += 1;
         self.group_start = self.offset;
         self.spacing.force();
         let mut inner = self.shared.inner.lock();
-        inner
-            .segments
-            .insert(self.segment.sequence, self.segment.clone());
+        inner.segments.insert(self.segment.sequence, self.segment.clone());
         drop(inner);
         if let Some(observer) = &self.shared.options.observer {
             observer.segment_started(self.segment.sequence);
@@ -558,9 +531,7 @@ impl Writer {
                 None => self.segment.sequence,
             };
             let kept = inner.segments.split_off(&needed);
-            std::mem::replace(&mut inner.segments, kept)
-                .into_values()
-                .collect()
+            std::mem::replace(&mut inner.segments, kept).into_values().collect()
         };
         if retired.is_empty() {
             return Ok(());
@@ -588,19 +559,14 @@ impl Writer {
         // Syncing the directory and freeing what was removed hold up the next write by 10 ms each.
         let directory = self.directory.clone();
         let (durable, removal) = mpsc::sync_channel(1);
-        let remover = thread::Builder::new()
-            .name("raft-log-remove".to_owned())
-            .spawn(move || {
-                // The receiver is gone when the log ends.
-                let _ = durable.send(directory.sync());
-                removed.into_iter().for_each(free);
-            });
+        let remover = thread::Builder::new().name("raft-log-remove".to_owned()).spawn(move || {
+            // The receiver is gone when the log ends.
+            let _ = durable.send(directory.sync());
+            removed.into_iter().for_each(free);
+        });
         match remover {
             Ok(_) => {
-                self.removal = Some(Removal {
-                    durable: removal,
-                    recycles,
-                });
+                self.removal = Some(Removal { durable: removal, recycles });
                 Ok(())
             }
             Err(error) => {
@@ -656,10 +622,7 @@ impl Writer {
 
     /// Takes over the spare when it is done, or waits for it.
     fn collect_spare(&mut self, wait: bool) {
-        if let Some(maker) = self
-            .spare_maker
-            .take_if(|maker| wait || maker.thread.is_finished())
-        {
+        if let Some(maker) = self.spare_maker.take_if(|maker| wait || maker.thread.is_finished()) {
             match maker.thread.join() {
                 Ok(Ok(())) => self.spare_ready = true,
                 // The same will happen again, and be final, when the segment is needed.

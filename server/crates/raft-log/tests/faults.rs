@@ -54,17 +54,11 @@ fn answer(request: impl FnOnce(Completion)) -> io::Result<()> {
     request(Box::new(move |result| {
         sender.send(result).unwrap();
     }));
-    receiver
-        .recv_timeout(Duration::from_secs(60))
-        .expect("the completion runs")
+    receiver.recv_timeout(Duration::from_secs(60)).expect("the completion runs")
 }
 
 fn entry(index: u64, bytes: usize) -> LogEntry {
-    LogEntry {
-        index,
-        term: 1,
-        payload: vec![index as u8; bytes].into(),
-    }
+    LogEntry { index, term: 1, payload: vec![index as u8; bytes].into() }
 }
 
 fn segment(sequence: u64) -> PathBuf {
@@ -79,10 +73,7 @@ fn written_disk(entries: u64) -> (SimulatedDisk, Model) {
     for index in 0..entries {
         log.append(vec![entry(index, 50 + index as usize % 100)], ignore());
     }
-    log.save_committed(LogPosition {
-        term: 1,
-        index: entries - 1,
-    });
+    log.save_committed(LogPosition { term: 1, index: entries - 1 });
     let model = Model::of(&log);
     (disk, model)
 }
@@ -106,9 +97,8 @@ fn record_offsets(content: &[u8]) -> Vec<usize> {
 #[test]
 fn a_flipped_bit_in_acknowledged_data_is_refused() {
     let (disk, model) = written_disk(400);
-    let segments = (1..)
-        .take_while(|sequence| disk.content(&segment(*sequence)).is_some())
-        .count() as u64;
+    let segments =
+        (1..).take_while(|sequence| disk.content(&segment(*sequence)).is_some()).count() as u64;
     assert!(segments >= 3, "the test needs several segments");
     drop(open(&disk).unwrap());
     with_seeds(300, |random| {
@@ -130,10 +120,7 @@ fn a_flipped_bit_in_acknowledged_data_is_refused() {
             "the message names the file: {message}"
         );
         if offset >= 128 {
-            assert!(
-                message.contains("replace this member, or restore a snapshot"),
-                "{message}"
-            );
+            assert!(message.contains("replace this member, or restore a snapshot"), "{message}");
         }
         disk.flip_bit(&path, offset, bit);
         assert_eq!(Model::of(&open(&disk).unwrap()), model);
@@ -151,10 +138,7 @@ fn damage_at_the_very_end_is_cut_as_an_interrupted_write() {
     let log = open(&disk).unwrap();
     assert_eq!(log.state().last, Some(LogPosition { term: 1, index: 8 }));
     assert_eq!(log.state().vote, model.vote);
-    assert_eq!(
-        answer(|done| log.append(vec![entry(9, 5)], done)).ok(),
-        Some(())
-    );
+    assert_eq!(answer(|done| log.append(vec![entry(9, 5)], done)).ok(), Some(()));
 }
 
 #[test]
@@ -176,20 +160,12 @@ fn the_rest_of_an_interrupted_write_never_follows_a_later_one() {
         disk.restart_machine(&mut |choices| {
             // The first choice is about names.
             sector += 1;
-            if sector <= 1 + lost_sectors {
-                0
-            } else {
-                choices - 1
-            }
+            if sector <= 1 + lost_sectors { 0 } else { choices - 1 }
         });
         let log = open(&disk).unwrap();
         let mut model = Model::of(&log);
         assert!(model.entries.len() <= 3, "the rest is cut");
-        let next = LogEntry {
-            index: model.next(),
-            term: 2,
-            payload: vec![0xff; 1000].into(),
-        };
+        let next = LogEntry { index: model.next(), term: 2, payload: vec![0xff; 1000].into() };
         answer(|done| log.append(vec![next.clone()], done)).unwrap();
         model.last = Some(next.position());
         model.entries.insert(next.index, next);
@@ -204,10 +180,7 @@ fn damage_while_running_is_an_error_not_a_short_answer() {
     let log = open(&disk).unwrap();
     let offsets = record_offsets(&disk.content(&segment(1)).unwrap());
     disk.flip_bit(&segment(1), offsets[5] as u64 + 40, 3);
-    assert!(matches!(
-        log.read(0, 10, usize::MAX),
-        Err(LogError::Corrupt { .. })
-    ));
+    assert!(matches!(log.read(0, 10, usize::MAX), Err(LogError::Corrupt { .. })));
 }
 
 #[test]
@@ -230,22 +203,13 @@ fn a_missing_segment_is_refused() {
 #[test]
 fn a_truncated_file_is_refused() {
     let (disk, _) = written_disk(10);
-    for length in [
-        0,
-        100,
-        128,
-        1000,
-        LogOptions::SEGMENT_BYTES_MIN as usize - 1,
-    ] {
+    for length in [0, 100, 128, 1000, LogOptions::SEGMENT_BYTES_MIN as usize - 1] {
         let copy = SimulatedDisk::new();
         let mut content = disk.content(&segment(1)).unwrap();
         content.truncate(length);
         copy.put_content(&segment(1), content);
         let message = message(open(&copy));
-        assert!(
-            message.contains("truncated") || message.contains("shorter"),
-            "{message}"
-        );
+        assert!(message.contains("truncated") || message.contains("shorter"), "{message}");
     }
 }
 
@@ -264,10 +228,7 @@ fn foreign_files_are_refused() {
     assert!(message(open(&disk)).contains("was not written by this program"));
 
     let disk = SimulatedDisk::new();
-    disk.put_content(
-        &log_directory().join("0000000000000000-0000000000000000.wal"),
-        vec![1; 10],
-    );
+    disk.put_content(&log_directory().join("0000000000000000-0000000000000000.wal"), vec![1; 10]);
     assert!(message(open(&disk)).contains("empty directory"));
 }
 
@@ -283,18 +244,12 @@ fn a_newer_format_is_refused() {
 #[test]
 fn the_log_of_another_member_or_cluster_is_refused() {
     let (disk, _) = written_disk(10);
-    let other_member = LogIdentity {
-        member_id: 0xbad,
-        ..IDENTITY
-    };
+    let other_member = LogIdentity { member_id: 0xbad, ..IDENTITY };
     assert_eq!(
         message(open_as(&disk, other_member)),
         "raft log: /member/log/0000000000000001.log belongs to member a2, but this is member bad; check the data directory and the cluster settings"
     );
-    let other_cluster = LogIdentity {
-        cluster_id: 0xbad,
-        ..IDENTITY
-    };
+    let other_cluster = LogIdentity { cluster_id: 0xbad, ..IDENTITY };
     assert!(message(open_as(&disk, other_cluster)).contains("belongs to cluster c1"));
 }
 
@@ -356,18 +311,10 @@ fn a_read_only_disk_is_named() {
 fn without_syncs_a_power_failure_loses_acknowledged_entries() {
     // Shows that the simulated disk does lose what is not synced.
     let disk = SimulatedDisk::new();
-    let options = LogOptions {
-        unsafe_no_sync: true,
-        ..options()
-    };
+    let options = LogOptions { unsafe_no_sync: true, ..options() };
     let open = || {
-        RaftLog::open_inline(
-            Arc::new(disk.clone()),
-            log_directory(),
-            IDENTITY,
-            options.clone(),
-        )
-        .unwrap()
+        RaftLog::open_inline(Arc::new(disk.clone()), log_directory(), IDENTITY, options.clone())
+            .unwrap()
     };
     let log = open();
     answer(|done| log.append(vec![entry(0, 10)], done)).unwrap();
@@ -421,16 +368,10 @@ fn a_completion_may_make_the_next_request() {
         vec![entry(0, 1)],
         Box::new(move |result| {
             result.unwrap();
-            inner.append(
-                vec![entry(1, 1)],
-                Box::new(move |result| sender.send(result).unwrap()),
-            );
+            inner.append(vec![entry(1, 1)], Box::new(move |result| sender.send(result).unwrap()));
         }),
     );
-    receiver
-        .recv_timeout(Duration::from_secs(60))
-        .unwrap()
-        .unwrap();
+    receiver.recv_timeout(Duration::from_secs(60)).unwrap().unwrap();
 }
 
 #[derive(Default)]
@@ -468,21 +409,14 @@ fn what_is_queued_shares_one_sync() {
     assert_eq!(counts.syncs.load(Ordering::Relaxed), 1);
     log.save_committed(LogPosition { term: 1, index: 5 });
     assert!(log.step());
-    assert_eq!(
-        counts.syncs.load(Ordering::Relaxed),
-        1,
-        "a hint is not synced"
-    );
+    assert_eq!(counts.syncs.load(Ordering::Relaxed), 1, "a hint is not synced");
     assert_eq!(log.queued_bytes(), 0);
 }
 
 #[test]
 fn a_queue_that_only_grows_fails_the_log() {
     let disk = SimulatedDisk::new();
-    let options = LogOptions {
-        queue_bytes_max: 10_000,
-        ..options()
-    };
+    let options = LogOptions { queue_bytes_max: 10_000, ..options() };
     let log = RaftLog::open_stepwise(Arc::new(disk), log_directory(), IDENTITY, options).unwrap();
     let (sender, receiver) = mpsc::channel();
     for index in 0..20 {
@@ -504,13 +438,7 @@ fn purged_segments_are_removed_and_recycled() {
     for index in 0..2000 {
         log.append(vec![entry(index, 100)], ignore());
         if index % 50 == 49 {
-            log.purge(
-                LogPosition {
-                    term: 1,
-                    index: index - 20,
-                },
-                ignore(),
-            );
+            log.purge(LogPosition { term: 1, index: index - 20 }, ignore());
         }
     }
     let segments = (1..1000).filter(|sequence| disk.content(&segment(*sequence)).is_some());
@@ -573,10 +501,8 @@ fn any_damage_is_refused_or_leaves_only_what_was_written() {
     while started.elapsed() < limit {
         with_seeds(20, |random| {
             let (disk, _) = written_disk(ENTRIES);
-            let segments: Vec<_> = (1..)
-                .map(segment)
-                .take_while(|path| disk.content(path).is_some())
-                .collect();
+            let segments: Vec<_> =
+                (1..).map(segment).take_while(|path| disk.content(path).is_some()).collect();
             for _ in 0..random.random_range(1..12) {
                 let path = &segments[random.random_range(0..segments.len())];
                 let length = disk.content(path).unwrap().len() as u64;

@@ -24,30 +24,16 @@ fn done() -> (Completion, mpsc::Receiver<std::io::Result<()>>) {
 }
 
 fn entry(index: u64) -> LogEntry {
-    LogEntry {
-        index,
-        term: 3,
-        payload: Bytes::from(vec![index as u8; 100 + index as usize % 400]),
-    }
+    LogEntry { index, term: 3, payload: Bytes::from(vec![index as u8; 100 + index as usize % 400]) }
 }
 
 #[test]
 fn what_was_written_is_there_after_reopening() {
     let directory = tempfile::tempdir().unwrap();
-    let options = LogOptions {
-        segment_bytes: 64 * 1024,
-        cache_bytes: 10_000,
-        ..LogOptions::default()
-    };
-    let open = || {
-        RaftLog::open(
-            Arc::new(RealDisk),
-            directory.path(),
-            IDENTITY,
-            options.clone(),
-        )
-        .unwrap()
-    };
+    let options =
+        LogOptions { segment_bytes: 64 * 1024, cache_bytes: 10_000, ..LogOptions::default() };
+    let open =
+        || RaftLog::open(Arc::new(RealDisk), directory.path(), IDENTITY, options.clone()).unwrap();
     let log = open();
     for index in 0..1000 {
         let (completion, receiver) = done();
@@ -61,22 +47,10 @@ fn what_was_written_is_there_after_reopening() {
     log.save_vote(Bytes::from_static(b"vote"), completion);
     receiver.recv().unwrap().unwrap();
     let (completion, receiver) = done();
-    log.purge(
-        LogPosition {
-            term: 3,
-            index: 499,
-        },
-        completion,
-    );
+    log.purge(LogPosition { term: 3, index: 499 }, completion);
     receiver.recv().unwrap().unwrap();
     let (completion, receiver) = done();
-    log.truncate_after(
-        Some(LogPosition {
-            term: 3,
-            index: 949,
-        }),
-        completion,
-    );
+    log.truncate_after(Some(LogPosition { term: 3, index: 949 }), completion);
     receiver.recv().unwrap().unwrap();
     let state = log.state();
     log.close();
@@ -98,10 +72,7 @@ fn the_log_equals_the_model() {
             let log =
                 RaftLog::open(Arc::new(RealDisk), directory.path(), IDENTITY, options).unwrap();
             driver.reopened(&log);
-            assert_eq!(
-                driver.base, driver.model,
-                "a log that was closed is complete"
-            );
+            assert_eq!(driver.base, driver.model, "a log that was closed is complete");
             for _ in 0..random.random_range(1..200) {
                 driver.request(&log, random);
                 driver.model.check_read(&log, random);
@@ -121,11 +92,8 @@ fn the_log_equals_the_model() {
 #[test]
 fn readers_run_beside_the_writer() {
     let directory = tempfile::tempdir().unwrap();
-    let options = LogOptions {
-        segment_bytes: 64 * 1024,
-        cache_bytes: 2000,
-        ..LogOptions::default()
-    };
+    let options =
+        LogOptions { segment_bytes: 64 * 1024, cache_bytes: 2000, ..LogOptions::default() };
     let log = RaftLog::open(Arc::new(RealDisk), directory.path(), IDENTITY, options).unwrap();
     std::thread::scope(|scope| {
         for _ in 0..2 {
@@ -154,10 +122,7 @@ fn readers_run_beside_the_writer() {
             log.append(vec![entry(index)], completion);
             if index % 50 == 49 {
                 receiver.recv().unwrap().unwrap();
-                let up_to = LogPosition {
-                    term: 3,
-                    index: index - 40,
-                };
+                let up_to = LogPosition { term: 3, index: index - 40 };
                 log.purge(up_to, Box::new(|result| result.unwrap()));
             }
         }
@@ -214,10 +179,7 @@ impl Disk for SlowRemovals {
 fn writes_do_not_wait_for_removed_segments() {
     let directory = tempfile::tempdir().unwrap();
     let disk = Arc::new(SlowRemovals::default());
-    let options = LogOptions {
-        segment_bytes: 64 * 1024,
-        ..LogOptions::default()
-    };
+    let options = LogOptions { segment_bytes: 64 * 1024, ..LogOptions::default() };
     let open = || RaftLog::open(disk.clone(), directory.path(), IDENTITY, options.clone()).unwrap();
     let log = open();
     let (completion, receiver) = done();
@@ -242,10 +204,7 @@ fn writes_do_not_wait_for_removed_segments() {
     }
     log.close();
     let segments = RealDisk.list(directory.path()).unwrap();
-    let segments = segments
-        .iter()
-        .filter(|name| name.ends_with(".log"))
-        .count();
+    let segments = segments.iter().filter(|name| name.ends_with(".log")).count();
     assert!(segments <= 8, "1200 entries need 6 segments: {segments}");
     let log = open();
     let expected: Vec<LogEntry> = (801..2000).map(entry).collect();

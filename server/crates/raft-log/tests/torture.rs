@@ -13,17 +13,8 @@ use rand::rngs::StdRng;
 use support::{Driver, IDENTITY, Model, log_directory, small_options, with_seeds};
 
 fn open(disk: &SimulatedDisk, options: &LogOptions, stepwise: bool) -> Result<RaftLog, LogError> {
-    let open = if stepwise {
-        RaftLog::open_stepwise
-    } else {
-        RaftLog::open_inline
-    };
-    open(
-        Arc::new(disk.clone()),
-        log_directory(),
-        IDENTITY,
-        options.clone(),
-    )
+    let open = if stepwise { RaftLog::open_stepwise } else { RaftLog::open_inline };
+    open(Arc::new(disk.clone()), log_directory(), IDENTITY, options.clone())
 }
 
 /// How the unsynced sectors end: all lost, all there, or any.

@@ -99,10 +99,7 @@ impl Contacts {
             // The others of a new cluster start at about the same time.
             None => {}
             Some(Contact::Active { .. }) => {
-                METRICS
-                    .disconnected_peers
-                    .with_label_values(&[&local, &remote])
-                    .inc();
+                METRICS.disconnected_peers.with_label_values(&[&local, &remote]).inc();
                 tracing::warn!(
                     "peer-id" = remote,
                     %error,
@@ -130,11 +127,7 @@ pub async fn run(replication: Arc<Replication>) {
         let members = members_of(&status.borrow_and_update());
         let others = members.iter().filter(|id| **id != replication.member_id);
         futures::future::join_all(others.map(|id| ask(&replication, *id))).await;
-        replication
-            .contacts
-            .members
-            .lock()
-            .retain(|id, _| members.contains(id));
+        replication.contacts.members.lock().retain(|id, _| members.contains(id));
         tokio::select! {
             () = tokio::time::sleep(INTERVAL) => {}
             () = replication.contacts.newcomer.notified() => {}
@@ -169,10 +162,7 @@ impl Replication {
 
 async fn ask(replication: &Replication, member: u64) {
     let started = Instant::now();
-    let (call, limit) = (
-        PeerCall::Ping as u32,
-        ANSWER_TIMEOUT.max(replication.election_timeout()),
-    );
+    let (call, limit) = (PeerCall::Ping as u32, ANSWER_TIMEOUT.max(replication.election_timeout()));
     let consensus = &replication.consensus;
     let answer = consensus.call_peer(member, call, Bytes::new(), limit).await;
     match answer {
@@ -185,8 +175,6 @@ async fn ask(replication: &Replication, member: u64) {
             replication.contacts.answered(member);
         }
         Err(PeerError::Stopped) => {}
-        Err(error) => replication
-            .contacts
-            .silent(replication.member_id, member, &error),
+        Err(error) => replication.contacts.silent(replication.member_id, member, &error),
     }
 }

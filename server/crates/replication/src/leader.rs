@@ -124,8 +124,5 @@ impl Replication {
 /// Whether an error is about the state of the member that was asked, and not about the question. etcd's
 /// followers do not show these to clients, but ask on.
 fn passes(error: EtcdError) -> bool {
-    matches!(
-        error,
-        EtcdError::Stopped | EtcdError::Timeout | EtcdError::TimeoutWaitAppliedIndex
-    )
+    matches!(error, EtcdError::Stopped | EtcdError::Timeout | EtcdError::TimeoutWaitAppliedIndex)
 }

@@ -218,12 +218,8 @@ impl Replication {
     /// # Errors
     /// It is not after the longest time of a request.
     pub async fn wait_applied(&self, index: u64) -> Result<(), EtcdError> {
-        let applied = self
-            .consensus
-            .wait_applied(Some(LogPosition { term: 0, index }));
-        tokio::time::timeout(self.request_timeout(), applied)
-            .await
-            .map_err(|_| EtcdError::Timeout)
+        let applied = self.consensus.wait_applied(Some(LogPosition { term: 0, index }));
+        tokio::time::timeout(self.request_timeout(), applied).await.map_err(|_| EtcdError::Timeout)
     }
 
     /// How often reads waited for a whole request time, and no leader confirmed them.
@@ -237,10 +233,7 @@ impl Replication {
             .iter()
             .filter(|id| {
                 **id == self.member_id
-                    || self
-                        .contacts
-                        .active_for(**id)
-                        .is_some_and(|age| age >= at_least)
+                    || self.contacts.active_for(**id).is_some_and(|age| age >= at_least)
             })
             .count()
     }
@@ -250,10 +243,8 @@ impl Replication {
     /// # Errors
     /// `too many requests`.
     pub fn check_backlog(&self, entries_max: u64) -> Result<(), EtcdError> {
-        let backlog = self
-            .consensus
-            .committed_index()
-            .saturating_sub(self.consensus.applied_index());
+        let backlog =
+            self.consensus.committed_index().saturating_sub(self.consensus.applied_index());
         if backlog <= entries_max {
             return Ok(());
         }
@@ -285,10 +276,9 @@ impl Replication {
                 let quorum = status.voters.len() / 2 + 1;
                 self.connected_since(started.elapsed(), &status.voters) >= quorum
             }
-            Some(leader) => self
-                .contacts
-                .active_for(leader)
-                .is_some_and(|age| age >= started.elapsed()),
+            Some(leader) => {
+                self.contacts.active_for(leader).is_some_and(|age| age >= started.elapsed())
+            }
             None => true,
         };
         match is_connected {

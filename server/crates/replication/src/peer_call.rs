@@ -196,9 +196,7 @@ impl PeerAnswer {
             Err(LeaderCallError::NotLeader) => Outcome::NotLeader(true),
             Err(LeaderCallError::Failed(error)) => Outcome::Error(error.to_string()),
         };
-        let answer = Self {
-            outcome: Some(outcome),
-        };
+        let answer = Self { outcome: Some(outcome) };
         answer.encode_to_vec().into()
     }
 
@@ -215,10 +213,8 @@ impl PeerAnswer {
             Some(Outcome::NotLeader(_)) | None => Err(LeaderCallError::NotLeader),
             Some(Outcome::Error(text)) => {
                 let known = EtcdError::ALL.iter().find(|error| error.text() == text);
-                Err(known.map_or_else(
-                    || RequestError::Unknown(text).into(),
-                    |error| (*error).into(),
-                ))
+                Err(known
+                    .map_or_else(|| RequestError::Unknown(text).into(), |error| (*error).into()))
             }
         }
     }
@@ -245,12 +241,7 @@ mod tests {
                 "{known:?} became {failed:?}"
             );
         }
-        let failed = read(Err(
-            RequestError::Unknown("the disk is gone".to_owned()).into()
-        ));
-        assert_eq!(
-            failed.expect_err("an error").to_string(),
-            "the disk is gone"
-        );
+        let failed = read(Err(RequestError::Unknown("the disk is gone".to_owned()).into()));
+        assert_eq!(failed.expect_err("an error").to_string(), "the disk is gone");
     }
 }

@@ -27,10 +27,7 @@ impl<A> PendingAnswers<A> {
     /// An empty table whose ids start at `seed`, so that ids of an earlier life of this member that
     /// are still in the log do not answer requests of this one.
     pub fn new(seed: u64) -> Self {
-        Self {
-            waiting: Mutex::default(),
-            next_id: AtomicU64::new(seed),
-        }
+        Self { waiting: Mutex::default(), next_id: AtomicU64::new(seed) }
     }
 
     /// Starts to wait for a request, which has a new id.
@@ -38,12 +35,7 @@ impl<A> PendingAnswers<A> {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let (sender, receiver) = completion::question();
         self.waiting.lock().insert(id, sender);
-        PendingAnswer {
-            table: self,
-            id,
-            receiver,
-            is_taken: false,
-        }
+        PendingAnswer { table: self, id, receiver, is_taken: false }
     }
 
     /// Hands an answer to the request that waits for it.

@@ -18,9 +18,7 @@ impl Replication {
     pub async fn linearize(&self) -> Result<(), RequestError> {
         let started = Instant::now();
         let outcome = tokio::time::timeout(self.request_timeout(), self.confirm()).await;
-        METRICS
-            .linearizable_read_wait
-            .observe(started.elapsed().as_secs_f64());
+        METRICS.linearizable_read_wait.observe(started.elapsed().as_secs_f64());
         match outcome {
             Ok(result) => Ok(result?),
             Err(_) => Err(EtcdError::Timeout.into()),
@@ -43,9 +41,7 @@ impl Replication {
             Err(_) => Err(self.timeout_error(started).into()),
         };
         let result = count.end(result);
-        METRICS
-            .request_duration
-            .observe(kind, result.is_ok(), started.elapsed().as_secs_f64());
+        METRICS.request_duration.observe(kind, result.is_ok(), started.elapsed().as_secs_f64());
         result
     }
 

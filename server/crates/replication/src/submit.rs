@@ -128,9 +128,9 @@ impl Replication {
             traces::event("Send raft proposal");
             let is_taken = match self.consensus.propose(command.clone()).await {
                 Ok(_) => true,
-                Err(ProposeError::NotLeader {
-                    leader: Some(leader),
-                }) if leader != self.member_id => {
+                Err(ProposeError::NotLeader { leader: Some(leader) })
+                    if leader != self.member_id =>
+                {
                     let forwarded = Box::pin(self.forward(leader, &command, &mut answer)).await;
                     match forwarded {
                         Forwarded::Answered(answer) => return answer.ok_or(EtcdError::Stopped),

@@ -37,18 +37,12 @@ impl KeyRange {
 
     /// The range of one key.
     pub fn single(key: Bytes) -> Self {
-        Self {
-            start: key,
-            end: RangeEnd::Single,
-        }
+        Self { start: key, end: RangeEnd::Single }
     }
 
     /// Every key.
     pub fn all() -> Self {
-        Self {
-            start: Bytes::from_static(b"\0"),
-            end: RangeEnd::Open,
-        }
+        Self { start: Bytes::from_static(b"\0"), end: RangeEnd::Open }
     }
 
     /// Whether the range is one key.

@@ -81,19 +81,13 @@ impl RevisionRecord {
     /// [`RecordError`] for bytes that [`RevisionRecord::encode`] did not write.
     pub fn decode(stored: Bytes) -> Result<Self, RecordError> {
         let mut rest = stored;
-        let error = RecordError {
-            what: "revision record",
-            bytes: rest.len(),
-        };
+        let error = RecordError { what: "revision record", bytes: rest.len() };
         if !rest.has_remaining() || rest.get_u8() != FORMAT {
             return Err(error);
         }
         let mut number = || decode_varint(&mut rest).map_err(|_| error.clone());
         let previous = Revision::new(number()? as i64, number()? as i64);
-        Ok(Self {
-            previous,
-            key_value: EncodedKeyValue(rest),
-        })
+        Ok(Self { previous, key_value: EncodedKeyValue(rest) })
     }
 }
 
@@ -108,10 +102,8 @@ impl LatestRow {
 
     /// Appends the stored bytes; the key value only when it has at most `inline_bytes_max` bytes.
     pub fn encode_to(&self, bytes: &mut Vec<u8>, inline_bytes_max: usize) {
-        let inline = self
-            .key_value
-            .as_ref()
-            .filter(|key_value| key_value.0.len() <= inline_bytes_max);
+        let inline =
+            self.key_value.as_ref().filter(|key_value| key_value.0.len() <= inline_bytes_max);
         bytes.put_u8(FORMAT);
         let mut flags = 0;
         if self.tombstone {
@@ -146,30 +138,20 @@ impl LatestRow {
         stored: &[u8],
         copy: impl FnOnce(&[u8]) -> Option<Bytes>,
     ) -> Result<Self, RecordError> {
-        let error = || RecordError {
-            what: "latest row",
-            bytes: stored.len(),
-        };
+        let error = || RecordError { what: "latest row", bytes: stored.len() };
         let mut rest = stored;
         if rest.len() < 2 || rest.get_u8() != FORMAT {
             return Err(error());
         }
         let flags = rest.get_u8();
-        let mut number = || {
-            decode_varint(&mut rest)
-                .map(|n| n as i64)
-                .map_err(|_| error())
-        };
+        let mut number = || decode_varint(&mut rest).map(|n| n as i64).map_err(|_| error());
         let revision = Revision::new(number()?, number()?);
         let create_revision = number()?;
         let version = number()?;
         let lease = number()?;
         let previous = Revision::new(number()?, number()?);
-        let key_value = if flags & FLAG_INLINE != 0 {
-            copy(rest).map(EncodedKeyValue)
-        } else {
-            None
-        };
+        let key_value =
+            if flags & FLAG_INLINE != 0 { copy(rest).map(EncodedKeyValue) } else { None };
         Ok(Self {
             revision,
             create_revision,

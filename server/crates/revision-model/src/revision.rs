@@ -50,10 +50,7 @@ impl Revision {
         } else {
             REVISION_KEY_LEN
         };
-        RevisionKey {
-            bytes,
-            length: length as u8,
-        }
+        RevisionKey { bytes, length: length as u8 }
     }
 
     /// The revision and whether it is a tombstone's; `None` for bytes that are no revision key.
@@ -122,21 +119,12 @@ mod tests {
                 assert_eq!(Revision::from_key(&key), Some((revision, tombstone)));
             }
         }
-        assert!(
-            revisions
-                .windows(2)
-                .all(|pair| pair[0].to_key(true) < pair[1].to_key(false))
-        );
+        assert!(revisions.windows(2).all(|pair| pair[0].to_key(true) < pair[1].to_key(false)));
     }
 
     #[test]
     fn bytes_that_are_no_revision_key_are_refused() {
-        for bytes in [
-            &b""[..],
-            b"0123456789abcdef",
-            b"01234567-89abcdef",
-            b"01234567_89abcdefx",
-        ] {
+        for bytes in [&b""[..], b"0123456789abcdef", b"01234567-89abcdef", b"01234567_89abcdefx"] {
             assert_eq!(Revision::from_key(bytes), None, "{bytes:?}");
         }
     }

@@ -29,9 +29,7 @@ const MIB: usize = 1024 * 1024;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut arguments = std::env::args().skip(1);
-    let keys: u64 = arguments
-        .next()
-        .map_or(Ok(1_000_000), |text| text.parse())?;
+    let keys: u64 = arguments.next().map_or(Ok(1_000_000), |text| text.parse())?;
     let mut options = RocksDbOptions::default();
     if let Some(text) = arguments.next() {
         options.memory_bytes = text.parse::<usize>()? * MIB;
@@ -39,12 +37,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let parent = arguments.next().unwrap_or_else(|| ".".into());
     let directory = tempfile::tempdir_in(parent)?;
     let path = directory.path().join("db");
-    let mut bench = Bench {
-        engine: RocksDbEngine::open(&path, &options)?,
-        keys,
-        revision: 0,
-        random: 42,
-    };
+    let mut bench =
+        Bench { engine: RocksDbEngine::open(&path, &options)?, keys, revision: 0, random: 42 };
     println!("{keys} keys of {VALUE_BYTES} bytes, {options:?}");
     bench.memory("empty")?;
     bench.load()?;
@@ -60,9 +54,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     bench.read_modify_writes()?;
     bench.memory("read and overwritten")?;
     let copy = directory.path().join("copy");
-    measure("checkpoint", 1, || {
-        bench.engine.checkpoint(&copy, Table::Meta, b"").map(drop)
-    })?;
+    measure("checkpoint", 1, || bench.engine.checkpoint(&copy, Table::Meta, b"").map(drop))?;
     bench.reopen(&path, &options)?;
     bench.memory("reopened")?;
     Ok(())
@@ -180,17 +172,12 @@ impl Bench {
         )?;
         let mut records = 0;
         let end = Revision::new(i64::MAX, 0);
-        measure(
-            &format!("{state}: record of the whole history"),
-            self.revision as u64,
-            || {
-                self.engine
-                    .scan_revisions(Revision::NONE, end, &mut |_, _, _| {
-                        records += 1;
-                        ControlFlow::Continue(())
-                    })
-            },
-        )?;
+        measure(&format!("{state}: record of the whole history"), self.revision as u64, || {
+            self.engine.scan_revisions(Revision::NONE, end, &mut |_, _, _| {
+                records += 1;
+                ControlFlow::Continue(())
+            })
+        })?;
         assert_eq!(records, self.revision);
         Ok(())
     }
@@ -210,10 +197,7 @@ impl Bench {
                 lease: 0,
             };
             let key_value = EncodedKeyValue(key_value.encode_to_vec().into());
-            let record = RevisionRecord {
-                previous: Revision::NONE,
-                key_value: key_value.clone(),
-            };
+            let record = RevisionRecord { previous: Revision::NONE, key_value: key_value.clone() };
             batch.put_revisions.push((revision, false, record));
             let row = LatestRow {
                 revision,
@@ -227,9 +211,7 @@ impl Bench {
             batch.latest.push((key, Some(row)));
         }
         let applied = Bytes::copy_from_slice(&self.revision.to_be_bytes());
-        batch
-            .rows
-            .push((Table::Meta, Bytes::from_static(b"applied"), Some(applied)));
+        batch.rows.push((Table::Meta, Bytes::from_static(b"applied"), Some(applied)));
         self.engine.write(batch)
     }
 
@@ -327,12 +309,6 @@ fn status_kib(field: &str) -> u64 {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     status
         .lines()
-        .find_map(|line| {
-            line.strip_prefix(field)?
-                .split_whitespace()
-                .next()?
-                .parse()
-                .ok()
-        })
+        .find_map(|line| line.strip_prefix(field)?.split_whitespace().next()?.parse().ok())
         .unwrap_or(0)
 }

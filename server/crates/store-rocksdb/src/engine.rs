@@ -84,9 +84,7 @@ impl RocksDbEngine {
     /// version of this one, or the file system refuses. The message says which, where, and what an
     /// operator should do; none of them goes away by trying again.
     pub fn open(directory: &Path, options: &RocksDbOptions) -> Result<Self, EngineError> {
-        let translated = options
-            .translate()
-            .map_err(|error| open_failed(directory, &error))?;
+        let translated = options.translate().map_err(|error| open_failed(directory, &error))?;
         // First: a full disk may have no room for the files that opening writes.
         OldFiles::remove_leftovers(directory)
             .map_err(|error| io_failed("removing replaced files in", directory, error))?;
@@ -126,15 +124,11 @@ impl RocksDbEngine {
 
     /// The handle of a column family, all of which [`RocksDbEngine::open`] has opened.
     fn family(&self, name: &str) -> &ColumnFamily {
-        self.db
-            .cf_handle(name)
-            .expect("a database is opened with all column families")
+        self.db.cf_handle(name).expect("a database is opened with all column families")
     }
 
     fn family_names() -> impl Iterator<Item = &'static str> {
-        [DEFAULT, LATEST, REVISIONS]
-            .into_iter()
-            .chain(Table::ALL.map(Table::name))
+        [DEFAULT, LATEST, REVISIONS].into_iter().chain(Table::ALL.map(Table::name))
     }
 
     fn families(&self) -> impl Iterator<Item = &ColumnFamily> {
@@ -155,9 +149,7 @@ impl RocksDbEngine {
 
     /// A property summed over all column families.
     fn sum(&self, name: &rocksdb::properties::PropName) -> Result<u64, EngineError> {
-        self.families().try_fold(0, |sum, family| {
-            Ok(sum + self.family_property(family, name)?)
-        })
+        self.families().try_fold(0, |sum, family| Ok(sum + self.family_property(family, name)?))
     }
 
     fn family_property(
@@ -173,9 +165,7 @@ impl RocksDbEngine {
     }
 
     fn get(&self, family: &str, key: &[u8]) -> Result<Option<DBPinnableSlice<'_>>, EngineError> {
-        self.db
-            .get_pinned_cf(self.family(family), key)
-            .map_err(self.failed("reading"))
+        self.db.get_pinned_cf(self.family(family), key).map_err(self.failed("reading"))
     }
 
     fn multi_get<T>(
@@ -186,11 +176,7 @@ impl RocksDbEngine {
     ) -> Result<Vec<Option<T>>, EngineError> {
         let sorted = keys.is_sorted_by_key(|key| key.as_ref());
         self.db
-            .batched_multi_get_cf(
-                self.family(family),
-                keys.iter().map(|key| key.as_ref()),
-                sorted,
-            )
+            .batched_multi_get_cf(self.family(family), keys.iter().map(|key| key.as_ref()), sorted)
             .into_iter()
             .map(|found| match found {
                 Ok(Some(value)) => Ok(Some(decode(&value)?)),
@@ -286,17 +272,10 @@ impl RocksDbEngine {
 
     /// The batch in RocksDB's form.
     fn translate(&self, batch: WriteBatch) -> rocksdb::WriteBatch {
-        let WriteBatch {
-            latest,
-            put_revisions,
-            delete_revisions,
-            rows,
-        } = batch;
+        let WriteBatch { latest, put_revisions, delete_revisions, rows } = batch;
         // Both tables hold the pairs of the new records.
-        let pairs_bytes: usize = put_revisions
-            .iter()
-            .map(|(_, _, record)| record.key_value.0.len())
-            .sum();
+        let pairs_bytes: usize =
+            put_revisions.iter().map(|(_, _, record)| record.key_value.0.len()).sum();
         let mut translated = rocksdb::WriteBatch::with_capacity_bytes(
             2 * pairs_bytes + put_revisions.len() * RECORD_OVERHEAD_BYTES + BATCH_OVERHEAD_BYTES,
         );
@@ -385,10 +364,7 @@ impl Engine for RocksDbEngine {
         &self,
         revisions: &[Revision],
     ) -> Result<Vec<Option<(bool, RevisionRecord)>>, EngineError> {
-        let keys: Vec<_> = revisions
-            .iter()
-            .map(|revision| revision_key(*revision))
-            .collect();
+        let keys: Vec<_> = revisions.iter().map(|revision| revision_key(*revision)).collect();
         self.multi_get(REVISIONS, &keys, decode_revision)
     }
 
@@ -437,9 +413,7 @@ impl Engine for RocksDbEngine {
         }
         let batch = self.translate(batch);
         let bytes = batch.size_in_bytes() as u64;
-        self.db
-            .write_opt(batch, &self.write_options)
-            .map_err(self.failed("writing"))?;
+        self.db.write_opt(batch, &self.write_options).map_err(self.failed("writing"))?;
         self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
         self.request_writes.add(bytes);
         Ok(())
@@ -450,18 +424,13 @@ impl Engine for RocksDbEngine {
         wait.set_wait(true);
         let families: Vec<_> = self.families().collect();
         let written = self.written_bytes.load(Ordering::Relaxed);
-        self.db
-            .flush_cfs_opt(&families, &wait)
-            .map_err(self.failed("flushing"))?;
+        self.db.flush_cfs_opt(&families, &wait).map_err(self.failed("flushing"))?;
         self.written_bytes.fetch_sub(written, Ordering::Relaxed);
         Ok(())
     }
 
     fn with_view(&self, read: &mut ViewVisitor<'_>) -> Result<(), EngineError> {
-        read(&RocksDbView {
-            engine: self,
-            snapshot: self.db.snapshot(),
-        })
+        read(&RocksDbView { engine: self, snapshot: self.db.snapshot() })
     }
 
     fn checkpoint(
@@ -494,8 +463,7 @@ impl Engine for RocksDbEngine {
             // A file system without links frees the old files as RocksDB removes them. Each table by itself: the
             // old files of all of them would take twice the space.
             let old_files = OldFiles::hold(&self.directory).ok();
-            self.db
-                .compact_range_cf_opt(family, None::<&[u8]>, None::<&[u8]>, &options);
+            self.db.compact_range_cf_opt(family, None::<&[u8]>, None::<&[u8]>, &options);
             if let Some(old_files) = old_files {
                 old_files.release().map_err(|error| {
                     io_failed("removing replaced files in", &self.directory, error)
@@ -519,10 +487,7 @@ impl Engine for RocksDbEngine {
         let latest = |name| self.family_property(self.family(LATEST), name);
         let latest_bytes = latest(properties::ESTIMATE_LIVE_DATA_SIZE)?
             + latest(properties::CUR_SIZE_ALL_MEM_TABLES)?.min(written);
-        Ok(EngineSize {
-            physical_bytes: files + memtables.min(written),
-            latest_bytes,
-        })
+        Ok(EngineSize { physical_bytes: files + memtables.min(written), latest_bytes })
     }
 
     fn is_persistent(&self) -> bool {
@@ -570,10 +535,8 @@ fn visit_revision(
     stored: &[u8],
     visit: &mut RevisionVisitor<'_>,
 ) -> Result<ControlFlow<()>, EngineError> {
-    let (revision, _) = Revision::from_key(key).ok_or(RecordError {
-        what: "revision key",
-        bytes: key.len(),
-    })?;
+    let (revision, _) =
+        Revision::from_key(key).ok_or(RecordError { what: "revision key", bytes: key.len() })?;
     let (tombstone, record) = decode_revision(stored)?;
     Ok(visit(revision, tombstone, record))
 }
@@ -600,10 +563,7 @@ fn decode_revision(stored: &[u8]) -> Result<(bool, RevisionRecord), RecordError>
         Some((&LIVE, record)) => (false, record),
         Some((&TOMBSTONE, record)) => (true, record),
         _ => {
-            return Err(RecordError {
-                what: "revision record",
-                bytes: stored.len(),
-            });
+            return Err(RecordError { what: "revision record", bytes: stored.len() });
         }
     };
     let record = RevisionRecord::decode(Bytes::copy_from_slice(record))?;
@@ -611,11 +571,7 @@ fn decode_revision(stored: &[u8]) -> Result<(bool, RevisionRecord), RecordError>
 }
 
 fn revision_key(revision: Revision) -> [u8; REVISION_KEY_LEN] {
-    revision
-        .to_key(false)
-        .as_bytes()
-        .try_into()
-        .expect("the key of a live record has that length")
+    revision.to_key(false).as_bytes().try_into().expect("the key of a live record has that length")
 }
 
 /// The first key after all keys with the prefix; `None` when there is none.

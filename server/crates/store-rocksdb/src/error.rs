@@ -64,10 +64,7 @@ pub(crate) fn open_failed(directory: &Path, error: &rocksdb::Error) -> EngineErr
 
 /// Turns the error of a file operation into the engine's, with what was tried.
 pub(crate) fn io_failed(action: &str, path: &Path, source: std::io::Error) -> EngineError {
-    EngineError::Io {
-        context: format!("{action} {}", path.display()),
-        source,
-    }
+    EngineError::Io { context: format!("{action} {}", path.display()), source }
 }
 
 #[cfg(test)]
@@ -82,22 +79,13 @@ mod tests {
                 "IO error: While open a file for appending: /d/1.log: Read-only file system",
                 "mount it writable",
             ),
-            (
-                "IO error: While mkdir if missing: /d: Permission denied",
-                "give them to the user",
-            ),
+            ("IO error: While mkdir if missing: /d: Permission denied", "give them to the user"),
             (
                 "IO error: No space left on device: While appending to file: /d/9.sst: No space left on device",
                 "free or add space",
             ),
-            (
-                "IO error: While open a file: /d/7.sst: Too many open files",
-                "LimitNOFILE",
-            ),
-            (
-                "IO error: While pread offset 0 len 53: /d/7.sst: Input/output error",
-                "replace it",
-            ),
+            ("IO error: While open a file: /d/7.sst: Too many open files", "LimitNOFILE"),
+            ("IO error: While pread offset 0 len 53: /d/7.sst: Input/output error", "replace it"),
             (
                 "IO error: No such file or directory: While open a file: /d/7.sst: No such file or directory",
                 "replace this member",

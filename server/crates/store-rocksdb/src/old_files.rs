@@ -92,9 +92,7 @@ pub fn remove_directory_slowly(directory: &Path) -> io::Result<()> {
         }
         let metadata = entry.metadata()?;
         let large = metadata.is_file() && metadata.len() > STEP_BYTES;
-        let file = large
-            .then(|| OpenOptions::new().write(true).open(&path))
-            .transpose()?;
+        let file = large.then(|| OpenOptions::new().write(true).open(&path)).transpose()?;
         // The name goes first, so that the file cannot be opened or linked while it is truncated.
         fs::remove_file(&path)?;
         if let Some(file) = file

@@ -34,11 +34,8 @@ pub(crate) fn open(directory: &Path, options: &RocksDbSettings) -> Result<DB, En
         .map_err(|error| open_failed(directory, &error))?
         .into_iter()
         .collect();
-    let expected: BTreeSet<String> = options
-        .column_families()
-        .iter()
-        .map(|family| family.name().to_owned())
-        .collect();
+    let expected: BTreeSet<String> =
+        options.column_families().iter().map(|family| family.name().to_owned()).collect();
     if found == expected {
         let db = open_database(directory, options, false)?;
         return match read_format(&db, directory)? {
@@ -84,11 +81,7 @@ fn has_database(directory: &Path) -> Result<bool, EngineError> {
         Ok(entries) => entries,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
         Err(error) => {
-            return Err(io_failed(
-                "reading the database directory",
-                directory,
-                error,
-            ));
+            return Err(io_failed("reading the database directory", directory, error));
         }
     };
     let mut names = Vec::new();
@@ -100,10 +93,7 @@ fn has_database(directory: &Path) -> Result<bool, EngineError> {
     if names.iter().any(|name| name == "CURRENT") {
         return Ok(true);
     }
-    if names
-        .iter()
-        .any(|name| name.ends_with(".sst") || name.ends_with(".blob"))
-    {
+    if names.iter().any(|name| name.ends_with(".sst") || name.ends_with(".blob")) {
         return Err(EngineError::Storage(format!(
             "the database in {} is damaged: it has table files and no file CURRENT: {REPLACE_MEMBER}",
             directory.display()
@@ -111,9 +101,7 @@ fn has_database(directory: &Path) -> Result<bool, EngineError> {
     }
     let belongs_here = |name: &String| {
         name == LOST_AND_FOUND
-            || FILES_BEFORE_CURRENT
-                .iter()
-                .any(|known| name.starts_with(known))
+            || FILES_BEFORE_CURRENT.iter().any(|known| name.starts_with(known))
             || name.ends_with(".dbtmp")
     };
     names.retain(|name| !belongs_here(name));
@@ -153,10 +141,7 @@ fn create(directory: &Path, options: &RocksDbSettings) -> Result<DB, EngineError
         .map_err(|error| io_failed("creating the database directory", directory, error))?;
     let db = open_database(directory, options, true)?;
     let db = write_format(db, directory)?;
-    if let Some(parent) = directory
-        .parent()
-        .filter(|parent| !parent.as_os_str().is_empty())
-    {
+    if let Some(parent) = directory.parent().filter(|parent| !parent.as_os_str().is_empty()) {
         sync_directory(parent)?;
     }
     Ok(db)
@@ -180,18 +165,13 @@ fn write_format(db: DB, directory: &Path) -> Result<DB, EngineError> {
         .map_err(|error| open_failed(directory, &error))?;
     let mut wait = FlushOptions::default();
     wait.set_wait(true);
-    let family = db
-        .cf_handle(DEFAULT)
-        .expect("every database has its default column family");
-    db.flush_cf_opt(family, &wait)
-        .map_err(|error| open_failed(directory, &error))?;
+    let family = db.cf_handle(DEFAULT).expect("every database has its default column family");
+    db.flush_cf_opt(family, &wait).map_err(|error| open_failed(directory, &error))?;
     Ok(db)
 }
 
 fn read_format(db: &DB, directory: &Path) -> Result<Option<u32>, EngineError> {
-    let stored = db
-        .get(FORMAT_KEY)
-        .map_err(|error| open_failed(directory, &error))?;
+    let stored = db.get(FORMAT_KEY).map_err(|error| open_failed(directory, &error))?;
     // A row of another length is a later program's too: it keeps the key so that we see this.
     Ok(stored.map(|bytes| bytes.try_into().map_or(u32::MAX, u32::from_be_bytes)))
 }
@@ -209,9 +189,7 @@ fn check_format(format: u32, directory: &Path) -> Result<(), EngineError> {
 
 /// Whether no table file of any column family exists: nothing was ever flushed.
 fn is_empty(db: &DB, directory: &Path) -> Result<bool, EngineError> {
-    db.live_files()
-        .map(|files| files.is_empty())
-        .map_err(|error| open_failed(directory, &error))
+    db.live_files().map(|files| files.is_empty()).map_err(|error| open_failed(directory, &error))
 }
 
 fn foreign(directory: &Path, families: &BTreeSet<String>) -> EngineError {

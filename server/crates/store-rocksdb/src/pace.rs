@@ -124,13 +124,7 @@ impl Pace {
     fn new(writes: Arc<RequestWrites>, now: Instant) -> Self {
         let written_before = writes.bytes.load(Ordering::Relaxed);
         writes.paced.fetch_add(1, Ordering::Relaxed);
-        Self {
-            writes,
-            portion_bytes: 0,
-            portion_began: now,
-            written_before,
-            last_write: None,
-        }
+        Self { writes, portion_bytes: 0, portion_began: now, written_before, last_write: None }
     }
 
     /// Counts a row; whether the portion is complete with it.
@@ -147,15 +141,12 @@ impl Pace {
         if beside > 0 {
             self.last_write = Some(now);
         }
-        let is_quiet = self
-            .last_write
-            .is_none_or(|write| now.duration_since(write) > QUIET);
+        let is_quiet = self.last_write.is_none_or(|write| now.duration_since(write) > QUIET);
         if is_quiet {
             return Duration::ZERO;
         }
-        let paced_bytes = self
-            .portion_bytes
-            .saturating_sub(beside.saturating_mul(BYTES_PER_WRITTEN_BYTE));
+        let paced_bytes =
+            self.portion_bytes.saturating_sub(beside.saturating_mul(BYTES_PER_WRITTEN_BYTE));
         let due = Duration::from_nanos(self.writes.nanoseconds(paced_bytes));
         due.saturating_sub(now.duration_since(self.portion_began))
     }
@@ -210,10 +201,8 @@ mod tests {
         let writes = Arc::<RequestWrites>::default();
         let mut factory = PacedRewriting(Arc::clone(&writes));
         let mut is_paced = |is_manual_compaction| {
-            let context = CompactionFilterContext {
-                is_full_compaction: false,
-                is_manual_compaction,
-            };
+            let context =
+                CompactionFilterContext { is_full_compaction: false, is_manual_compaction };
             factory.create(context).0.is_some()
         };
         assert!(is_paced(true));

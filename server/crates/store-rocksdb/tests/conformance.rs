@@ -43,24 +43,17 @@ fn revision() -> impl Strategy<Value = Revision> {
 }
 
 fn row() -> impl Strategy<Value = LatestRow> {
-    (
-        revision(),
-        any::<i64>(),
-        revision(),
-        any::<bool>(),
-        prop::option::of(value()),
+    (revision(), any::<i64>(), revision(), any::<bool>(), prop::option::of(value())).prop_map(
+        |(revision, number, previous, tombstone, key_value)| LatestRow {
+            revision,
+            create_revision: number,
+            version: number,
+            lease: number,
+            previous,
+            tombstone,
+            key_value: key_value.map(EncodedKeyValue),
+        },
     )
-        .prop_map(
-            |(revision, number, previous, tombstone, key_value)| LatestRow {
-                revision,
-                create_revision: number,
-                version: number,
-                lease: number,
-                previous,
-                tombstone,
-                key_value: key_value.map(EncodedKeyValue),
-            },
-        )
 }
 
 fn stored_record() -> impl Strategy<Value = RevisionRecord> {
@@ -78,14 +71,12 @@ fn batch() -> impl Strategy<Value = WriteBatch> {
         vec((revision(), any::<bool>()), 0..4),
         vec((table(), key(), prop::option::weighted(0.7, value())), 0..8),
     )
-        .prop_map(
-            |(latest, put_revisions, delete_revisions, rows)| WriteBatch {
-                latest,
-                put_revisions,
-                delete_revisions,
-                rows,
-            },
-        )
+        .prop_map(|(latest, put_revisions, delete_revisions, rows)| WriteBatch {
+            latest,
+            put_revisions,
+            delete_revisions,
+            rows,
+        })
 }
 
 fn range() -> impl Strategy<Value = KeyRange> {
@@ -108,42 +99,23 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 fn get_latest_both_ways(engine: &dyn Engine, model: &Model, keys: &[Bytes]) {
-    let expected: Vec<_> = keys
-        .iter()
-        .map(|key| model.latest.get(key).cloned())
-        .collect();
-    let all = engine
-        .multi_get_latest(keys, RowParts::All)
-        .expect("the rows read");
+    let expected: Vec<_> = keys.iter().map(|key| model.latest.get(key).cloned()).collect();
+    let all = engine.multi_get_latest(keys, RowParts::All).expect("the rows read");
     assert_eq!(all, expected);
-    let metadata = engine
-        .multi_get_latest(keys, RowParts::Metadata)
-        .expect("the rows read");
+    let metadata = engine.multi_get_latest(keys, RowParts::Metadata).expect("the rows read");
     for ((key, expected), metadata) in keys.iter().zip(expected).zip(metadata) {
-        let one = engine
-            .get_latest(key, RowParts::All)
-            .expect("the row reads");
+        let one = engine.get_latest(key, RowParts::All).expect("the row reads");
         assert_eq!(one, expected);
-        let without_value = expected.map(|row| LatestRow {
-            key_value: None,
-            ..row
-        });
-        let metadata = metadata.map(|row| LatestRow {
-            key_value: None,
-            ..row
-        });
+        let without_value = expected.map(|row| LatestRow { key_value: None, ..row });
+        let metadata = metadata.map(|row| LatestRow { key_value: None, ..row });
         assert_eq!(metadata, without_value);
     }
 }
 
 fn get_revisions_both_ways(engine: &dyn Engine, model: &Model, revisions: &[Revision]) {
-    let expected: Vec<_> = revisions
-        .iter()
-        .map(|revision| model.revisions.get(revision).cloned())
-        .collect();
-    let found = engine
-        .multi_get_revisions(revisions)
-        .expect("the records read");
+    let expected: Vec<_> =
+        revisions.iter().map(|revision| model.revisions.get(revision).cloned()).collect();
+    let found = engine.multi_get_revisions(revisions).expect("the records read");
     assert_eq!(found, expected);
     for (revision, expected) in revisions.iter().zip(expected) {
         let found = engine.get_revision(*revision).expect("the record reads");
@@ -205,9 +177,7 @@ fn thousands_of_batches_survive_flushes_compactions_and_a_restart() {
     let engine = open(directory.path());
     let last = 10_000;
     for number in 1..=last {
-        engine
-            .write(numbered_batch(number))
-            .expect("the batch is written");
+        engine.write(numbered_batch(number)).expect("the batch is written");
     }
     let model = numbered_model(last);
     model.assert_equals(&engine);
@@ -231,9 +201,7 @@ fn engine_with_many_rows(directory: &std::path::Path) -> impl Engine {
         let revision = Revision::new(number, 0);
         let row = latest_row(revision, b"value");
         batch.latest.push((key_of(number), Some(row)));
-        batch
-            .put_revisions
-            .push((revision, false, record(Revision::NONE, b"value")));
+        batch.put_revisions.push((revision, false, record(Revision::NONE, b"value")));
     }
     engine.write(batch).expect("the batch is written");
     engine
@@ -260,26 +228,21 @@ fn rows_that_are_rewritten_while_a_scan_runs_are_visited_once() {
     for direction in [Direction::Forward, Direction::Backward] {
         let mut visited = Vec::new();
         engine
-            .scan_latest(
-                &KeyRange::all(),
-                direction,
-                RowParts::Metadata,
-                &mut |key, _| {
-                    // Rewrites the rows around the end of a segment, the visited one among them.
-                    if visited.len() % 10_000 >= 9_990 {
-                        let mut batch = WriteBatch::default();
-                        for number in 1..=MANY_ROWS / 100 {
-                            let row = latest_row(Revision::new(MANY_ROWS + 1, 0), b"newer");
-                            batch.latest.push((key_of(number * 100), Some(row)));
-                        }
+            .scan_latest(&KeyRange::all(), direction, RowParts::Metadata, &mut |key, _| {
+                // Rewrites the rows around the end of a segment, the visited one among them.
+                if visited.len() % 10_000 >= 9_990 {
+                    let mut batch = WriteBatch::default();
+                    for number in 1..=MANY_ROWS / 100 {
                         let row = latest_row(Revision::new(MANY_ROWS + 1, 0), b"newer");
-                        batch.latest.push((Bytes::copy_from_slice(key), Some(row)));
-                        engine.write(batch).expect("the batch is written");
+                        batch.latest.push((key_of(number * 100), Some(row)));
                     }
-                    visited.push(Bytes::copy_from_slice(key));
-                    ControlFlow::Continue(())
-                },
-            )
+                    let row = latest_row(Revision::new(MANY_ROWS + 1, 0), b"newer");
+                    batch.latest.push((Bytes::copy_from_slice(key), Some(row)));
+                    engine.write(batch).expect("the batch is written");
+                }
+                visited.push(Bytes::copy_from_slice(key));
+                ControlFlow::Continue(())
+            })
             .expect("the scan succeeds");
         if direction == Direction::Backward {
             visited.reverse();
@@ -295,14 +258,10 @@ fn a_visitor_that_breaks_ends_the_scan() {
     let engine = engine_with_many_rows(directory.path());
     let mut visited = 0;
     engine
-        .scan_revisions(
-            Revision::NONE,
-            Revision::new(i64::MAX, 0),
-            &mut |_, _, _| {
-                visited += 1;
-                break_at(visited == 10_000)
-            },
-        )
+        .scan_revisions(Revision::NONE, Revision::new(i64::MAX, 0), &mut |_, _, _| {
+            visited += 1;
+            break_at(visited == 10_000)
+        })
         .expect("the scan succeeds");
     assert_eq!(visited, 10_000);
 }
@@ -319,9 +278,7 @@ fn compaction_gives_the_space_of_removed_rows_back() {
             .map(|byte| (((number + 7) * (byte + 3) * 2_654_435_761) >> 13) as u8)
             .collect();
         let mut batch = WriteBatch::default();
-        batch
-            .put_revisions
-            .push((revision, false, record(Revision::NONE, &value)));
+        batch.put_revisions.push((revision, false, record(Revision::NONE, &value)));
         engine.write(batch).expect("the batch is written");
     }
     engine.compact_files().expect("the compaction succeeds");
@@ -329,9 +286,7 @@ fn compaction_gives_the_space_of_removed_rows_back() {
     for number in 1..=row_count {
         if number % 100 != 0 {
             let mut batch = WriteBatch::default();
-            batch
-                .delete_revisions
-                .push((Revision::new(number, 0), false));
+            batch.delete_revisions.push((Revision::new(number, 0), false));
             engine.write(batch).expect("the batch is written");
         }
     }

@@ -25,10 +25,7 @@ const CRASHES: u64 = 6;
 fn a_killed_process_leaves_whole_batches_in_all_tables() {
     if let Ok(directory) = std::env::var(DIRECTORY_VARIABLE) {
         let batches = std::env::var(BATCHES_VARIABLE).expect("set with the directory");
-        write_until_abort(
-            &PathBuf::from(directory),
-            batches.parse().expect("a number"),
-        );
+        write_until_abort(&PathBuf::from(directory), batches.parse().expect("a number"));
     }
     let seed = seed();
     let directory = tempfile::tempdir().expect("a temporary directory");
@@ -47,20 +44,13 @@ fn a_killed_process_leaves_whole_batches_in_all_tables() {
         numbered_model(found).assert_equals(&engine);
         durable = found;
     }
-    assert!(
-        durable > 0,
-        "{SEED_VARIABLE}={seed}: nothing survived, so nothing was tested"
-    );
+    assert!(durable > 0, "{SEED_VARIABLE}={seed}: nothing survived, so nothing was tested");
 }
 
 /// Starts this binary again as the writer; gives the last batch that it reported as flushed.
 fn run_until_abort(directory: &Path, batches: u64) -> i64 {
     let output = Command::new(std::env::current_exe().expect("a test has a binary"))
-        .args([
-            "--exact",
-            "a_killed_process_leaves_whole_batches_in_all_tables",
-            "--nocapture",
-        ])
+        .args(["--exact", "a_killed_process_leaves_whole_batches_in_all_tables", "--nocapture"])
         .env(DIRECTORY_VARIABLE, directory)
         .env(BATCHES_VARIABLE, batches.to_string())
         .stderr(Stdio::null())
@@ -68,10 +58,7 @@ fn run_until_abort(directory: &Path, batches: u64) -> i64 {
         .expect("the binary starts");
     assert!(!output.status.success(), "the writer was to abort");
     let printed = String::from_utf8_lossy(&output.stdout);
-    assert!(
-        printed.contains("writing"),
-        "the writer did not come to write: {printed}"
-    );
+    assert!(printed.contains("writing"), "the writer did not come to write: {printed}");
     printed
         .lines()
         .filter_map(|line| line.strip_prefix("flushed "))
@@ -85,9 +72,7 @@ fn write_until_abort(directory: &Path, batches: u64) -> ! {
     let first = counter(&engine) + 1;
     println!("\nwriting");
     for number in first..first + batches as i64 {
-        engine
-            .write(numbered_batch(number))
-            .expect("the batch is written");
+        engine.write(numbered_batch(number)).expect("the batch is written");
         if number % 1500 == 0 {
             engine.flush().expect("the flush succeeds");
             println!("flushed {number}");
@@ -103,9 +88,7 @@ fn a_clean_end_loses_nothing() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let engine = open(directory.path());
     for number in 1..=100 {
-        engine
-            .write(numbered_batch(number))
-            .expect("the batch is written");
+        engine.write(numbered_batch(number)).expect("the batch is written");
     }
     drop(engine);
     numbered_model(100).assert_equals(&open(directory.path()));
@@ -122,9 +105,7 @@ fn a_checkpoint_is_one_moment_while_a_writer_goes_on() {
             let mut number = 0;
             while !stop.load(Ordering::Relaxed) {
                 number += 1;
-                engine
-                    .write(numbered_batch(number))
-                    .expect("the batch is written");
+                engine.write(numbered_batch(number)).expect("the batch is written");
             }
         });
         let stop_at_the_end = StopWriter(&stop);
@@ -133,21 +114,13 @@ fn a_checkpoint_is_one_moment_while_a_writer_goes_on() {
             // Reading the counter of each table separately needs a state that stands still, so
             // only one table is asked here.
             let floor = row_counter(&engine);
-            let row = engine
-                .checkpoint(&into, Table::Meta, common::COUNTER)
-                .expect("the copy is made");
+            let row =
+                engine.checkpoint(&into, Table::Meta, common::COUNTER).expect("the copy is made");
             assert!(!into.join("LOG").exists(), "looking leaves nothing behind");
             let copy = open(&into);
             let found = counter(&copy);
-            assert_eq!(
-                decode_counter(row),
-                found,
-                "the row is that of another moment"
-            );
-            assert!(
-                found >= floor,
-                "batch {floor} was written, the copy ends at {found}"
-            );
+            assert_eq!(decode_counter(row), found, "the row is that of another moment");
+            assert!(found >= floor, "batch {floor} was written, the copy ends at {found}");
             assert!(found >= before, "a later copy is older");
             numbered_model(found).assert_equals(&copy);
             before = found;
@@ -174,18 +147,16 @@ fn row_counter(engine: &dyn Engine) -> i64 {
 }
 
 fn decode_counter(row: Option<Bytes>) -> i64 {
-    row.map_or(0, |row| {
-        i64::from_be_bytes(row.as_ref().try_into().expect("eight bytes"))
-    })
+    row.map_or(0, |row| i64::from_be_bytes(row.as_ref().try_into().expect("eight bytes")))
 }
 
 fn seed() -> u64 {
     match std::env::var(SEED_VARIABLE) {
         Ok(seed) => seed.parse().expect("a number"),
-        Err(_) => SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .expect("the clock is past 1970")
-            .as_nanos() as u64,
+        Err(_) => {
+            SystemTime::now().duration_since(UNIX_EPOCH).expect("the clock is past 1970").as_nanos()
+                as u64
+        }
     }
 }
 

@@ -22,9 +22,7 @@ fn filled() -> (TempDir, PathBuf) {
     let directory = parent.path().join("db");
     let engine = open(&directory);
     for number in 1..=500 {
-        engine
-            .write(numbered_batch(number))
-            .expect("the batch is written");
+        engine.write(numbered_batch(number)).expect("the batch is written");
     }
     engine.flush().expect("the flush succeeds");
     drop(engine);
@@ -78,10 +76,7 @@ fn a_new_directory_is_created_with_its_parents() {
 fn a_second_open_says_that_the_database_is_in_use() {
     let (_parent, directory) = filled();
     let _engine = open(&directory);
-    assert_says(
-        &open_error(&directory),
-        &["in use by another process", "stop the other"],
-    );
+    assert_says(&open_error(&directory), &["in use by another process", "stop the other"]);
 }
 
 #[test]
@@ -93,20 +88,13 @@ fn a_second_process_is_told_that_the_database_is_in_use() {
     let (_parent, directory) = filled();
     let _engine = open(&directory);
     let output = Command::new(std::env::current_exe().expect("a test has a binary"))
-        .args([
-            "--exact",
-            "a_second_process_is_told_that_the_database_is_in_use",
-            "--nocapture",
-        ])
+        .args(["--exact", "a_second_process_is_told_that_the_database_is_in_use", "--nocapture"])
         .env(DIRECTORY_VARIABLE, &directory)
         .output()
         .expect("the binary starts");
     let error = String::from_utf8_lossy(&output.stdout);
     let place = directory.to_string_lossy();
-    assert_says(
-        &error,
-        &["in use by another process", &place, "stop the other"],
-    );
+    assert_says(&error, &["in use by another process", &place, "stop the other"]);
 }
 
 #[test]
@@ -116,10 +104,7 @@ fn a_damaged_manifest_is_refused() {
         damage(&manifest);
     }
     let place = directory.to_string_lossy().into_owned();
-    assert_says(
-        &open_error(&directory),
-        &["Corruption", &place, "damaged", "replace this member"],
-    );
+    assert_says(&open_error(&directory), &["Corruption", &place, "damaged", "replace this member"]);
 }
 
 #[test]
@@ -127,15 +112,8 @@ fn a_missing_table_file_is_refused() {
     let (_parent, directory) = filled();
     let tables = files(&directory, |name| name.ends_with(".sst"));
     fs::remove_file(&tables[0]).expect("the file is removed");
-    let name = tables[0]
-        .file_name()
-        .expect("a name")
-        .to_string_lossy()
-        .into_owned();
-    assert_says(
-        &open_error(&directory),
-        &[&name, "missing", "replace this member"],
-    );
+    let name = tables[0].file_name().expect("a name").to_string_lossy().into_owned();
+    assert_says(&open_error(&directory), &[&name, "missing", "replace this member"]);
 }
 
 #[test]
@@ -149,10 +127,7 @@ fn a_missing_current_file_is_refused_and_not_taken_for_a_new_database() {
 fn a_directory_with_other_files_is_refused_and_left_alone() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     fs::write(directory.path().join("thesis.txt"), "years of work").expect("written");
-    assert_says(
-        &open_error(directory.path()),
-        &["thesis.txt", "no database", "not empty"],
-    );
+    assert_says(&open_error(directory.path()), &["thesis.txt", "no database", "not empty"]);
     assert_eq!(files(directory.path(), |_| true).len(), 1);
 }
 
@@ -172,10 +147,7 @@ fn a_database_of_another_program_is_refused() {
     db.put(b"theirs", b"theirs").expect("it is written");
     db.flush().expect("it is flushed");
     drop(db);
-    assert_says(
-        &open_error(directory.path()),
-        &["another program", "another directory"],
-    );
+    assert_says(&open_error(directory.path()), &["another program", "another directory"]);
     let db = DB::open(&options, directory.path()).expect("it still opens");
     assert!(db.get(b"theirs").expect("it reads").is_some());
 }
@@ -193,18 +165,14 @@ fn write_later_format(db: &mut DB) {
 }
 
 fn write_format(db: &DB, format: u32) {
-    db.put(b"metastore-rocksdb-format", format.to_be_bytes())
-        .expect("it is written");
+    db.put(b"metastore-rocksdb-format", format.to_be_bytes()).expect("it is written");
 }
 
 #[test]
 fn a_later_format_is_refused() {
     let (_parent, directory) = filled();
     alter(&directory, write_later_format);
-    assert_says(
-        &open_error(&directory),
-        &["format 3", "reads format 2", "newer version"],
-    );
+    assert_says(&open_error(&directory), &["format 3", "reads format 2", "newer version"]);
 }
 
 #[test]
@@ -212,8 +180,7 @@ fn a_later_format_with_more_tables_is_refused() {
     let (_parent, directory) = filled();
     alter(&directory, |db| {
         write_later_format(db);
-        db.create_cf("version_index", &Options::default())
-            .expect("it is created");
+        db.create_cf("version_index", &Options::default()).expect("it is created");
     });
     assert_says(&open_error(&directory), &["format 3", "newer version"]);
 }
@@ -226,9 +193,7 @@ fn a_database_without_the_history_index_gets_one() {
         write_format(db, 1);
     });
     let mut model = numbered_model(500);
-    model
-        .rows
-        .retain(|(table, _), _| *table != Table::HistoryIndex);
+    model.rows.retain(|(table, _), _| *table != Table::HistoryIndex);
     for _ in 0..2 {
         model.assert_equals(&open(&directory));
     }
@@ -252,9 +217,7 @@ fn an_interrupted_creation_is_completed() {
     options.create_if_missing(true);
     drop(DB::open(&options, directory.path()).expect("it opens"));
     let engine = open(directory.path());
-    engine
-        .write(numbered_batch(1))
-        .expect("the batch is written");
+    engine.write(numbered_batch(1)).expect("the batch is written");
     drop(engine);
     numbered_model(1).assert_equals(&open(directory.path()));
 }
@@ -264,10 +227,7 @@ fn a_file_in_place_of_the_directory_is_refused() {
     let parent = tempfile::tempdir().expect("a temporary directory");
     let path = parent.path().join("file");
     fs::write(&path, "").expect("written");
-    assert_says(
-        &open_error(&path),
-        &["Not a directory", &path.to_string_lossy()],
-    );
+    assert_says(&open_error(&path), &["Not a directory", &path.to_string_lossy()]);
 }
 
 #[test]
@@ -291,32 +251,22 @@ fn a_damaged_block_is_an_error_and_never_a_wrong_answer() {
     }
     errors.extend(
         engine
-            .scan_revisions(
-                Revision::NONE,
-                Revision::new(i64::MAX, 0),
-                &mut |_, _, _| std::ops::ControlFlow::Continue(()),
-            )
+            .scan_revisions(Revision::NONE, Revision::new(i64::MAX, 0), &mut |_, _, _| {
+                std::ops::ControlFlow::Continue(())
+            })
             .err(),
     );
     let error = errors.last().expect("the damage is found");
     assert!(matches!(error, EngineError::Storage(_)), "{error}");
     let place = directory.to_string_lossy();
-    assert_says(
-        &error.to_string(),
-        &["Corruption", &place, "replace this member"],
-    );
+    assert_says(&error.to_string(), &["Corruption", &place, "replace this member"]);
 }
 
 #[test]
 fn a_copy_into_an_existing_directory_is_refused() {
     let (parent, directory) = filled();
     let engine = open(&directory);
-    let error = engine
-        .checkpoint(parent.path(), Table::Meta, b"")
-        .expect_err("it exists")
-        .to_string();
-    assert_says(
-        &error,
-        &["writing a copy into", &parent.path().to_string_lossy()],
-    );
+    let error =
+        engine.checkpoint(parent.path(), Table::Meta, b"").expect_err("it exists").to_string();
+    assert_says(&error, &["writing a copy into", &parent.path().to_string_lossy()]);
 }

@@ -82,10 +82,7 @@ impl Write {
 }
 
 pub(crate) fn header(revision: i64) -> Option<ResponseHeader> {
-    Some(ResponseHeader {
-        revision,
-        ..ResponseHeader::default()
-    })
+    Some(ResponseHeader { revision, ..ResponseHeader::default() })
 }
 
 impl Applier {
@@ -145,10 +142,7 @@ impl Applier {
         // The keys are looked up in order, which is kind to the disk.
         let mut keys: Vec<Bytes> = keys.into_iter().collect();
         keys.sort_unstable();
-        let rows = self
-            .shared
-            .engine
-            .multi_get_latest(&keys, RowParts::Metadata)?;
+        let rows = self.shared.engine.multi_get_latest(&keys, RowParts::Metadata)?;
         for (key, row) in keys.into_iter().zip(rows) {
             match row {
                 Some(row) => self.cache.insert(&key, Metadata::from(&row)),
@@ -273,12 +267,8 @@ impl Applier {
     /// # Errors
     /// [`EngineError`] when the engine fails.
     pub fn lease_keys(&self, id: i64) -> Result<Vec<Bytes>, EngineError> {
-        let rows = self
-            .overlay
-            .scan_rows(Table::LeaseKeys, &id.to_be_bytes())?;
-        rows.iter()
-            .map(|(key, _)| Ok(lease_rows::attached_key(key)?))
-            .collect()
+        let rows = self.overlay.scan_rows(Table::LeaseKeys, &id.to_be_bytes())?;
+        rows.iter().map(|(key, _)| Ok(lease_rows::attached_key(key)?)).collect()
     }
 
     /// Writes everything since the last commit as one batch, then publishes it to readers.
@@ -317,9 +307,7 @@ impl Applier {
             self.overlay.set_row(Table::Meta, STATE_ROW, Some(state));
         }
         let mut batch = self.overlay.take_batch();
-        batch
-            .latest
-            .extend(collected.into_iter().map(|key| (key, None)));
+        batch.latest.extend(collected.into_iter().map(|key| (key, None)));
         if !batch.is_empty() {
             self.shared.engine.write(batch)?;
         }
@@ -367,11 +355,7 @@ impl Applier {
             "the revision went back from {published} to {}",
             self.state.revision
         );
-        let StoreState {
-            revision,
-            compact_revision,
-            bytes_added,
-        } = self.state;
+        let StoreState { revision, compact_revision, bytes_added } = self.state;
         let grown: Vec<Bytes> = changes
             .iter()
             .filter(|(_, count)| count.is_some_and(|count| count >= SPLIT_KEYS))
@@ -386,12 +370,8 @@ impl Applier {
             self.shared.revision.store(revision, Ordering::Release);
         }
         self.overlay.committed_revision = revision;
-        self.shared
-            .bytes_added
-            .store(bytes_added, Ordering::Relaxed);
-        self.shared
-            .compact_revision
-            .store(compact_revision, Ordering::Release);
+        self.shared.bytes_added.store(bytes_added, Ordering::Relaxed);
+        self.shared.compact_revision.store(compact_revision, Ordering::Release);
         for fence in grown {
             if !self.split_block(fence)? {
                 // All blocks are new.
@@ -434,10 +414,8 @@ impl Applier {
         if Some(blocks.iter().map(|(_, count)| count).sum::<u64>()) != expected {
             return Ok(false);
         }
-        let changes: BlockChanges = blocks
-            .into_iter()
-            .map(|(fence, count)| (fence, Some(count)))
-            .collect();
+        let changes: BlockChanges =
+            blocks.into_iter().map(|(fence, count)| (fence, Some(count))).collect();
         self.store_blocks(&changes);
         self.shared.counts.write().apply(changes);
         Ok(true)
@@ -452,10 +430,7 @@ impl Applier {
         // A key that this very batch writes again keeps its row.
         candidates.retain(|(key, _)| !self.overlay.keys.contains_key(key));
         let keys: Vec<Bytes> = candidates.iter().map(|(key, _)| key.clone()).collect();
-        let rows = self
-            .shared
-            .engine
-            .multi_get_latest(&keys, RowParts::Metadata)?;
+        let rows = self.shared.engine.multi_get_latest(&keys, RowParts::Metadata)?;
         let mut collected = Vec::new();
         for ((key, revision), row) in candidates.into_iter().zip(rows) {
             if row.is_some_and(|row| row.tombstone && row.revision == revision) {
@@ -469,10 +444,7 @@ impl Applier {
     // ---- writes of keys ---------------------------------------------------------------------
 
     pub(crate) fn begin(&self) -> Write {
-        Write {
-            begin: self.state.revision,
-            events: Vec::new(),
-        }
+        Write { begin: self.state.revision, events: Vec::new() }
     }
 
     /// Takes the revision, if anything was written. Returns the revision after the command.
@@ -480,10 +452,7 @@ impl Applier {
         let revision = write.revision();
         if !write.events.is_empty() {
             self.state.revision = revision;
-            self.events.push(RevisionEvents {
-                revision,
-                events: write.events,
-            });
+            self.events.push(RevisionEvents { revision, events: write.events });
         }
         revision
     }
@@ -634,17 +603,8 @@ impl Applier {
         previous_pair: Option<&EncodedKeyValue>,
     ) -> Result<(), EngineError> {
         let revision = write.next();
-        let stored = Fields {
-            key,
-            ..Fields::default()
-        }
-        .encode();
-        let shown = Fields {
-            key,
-            mod_revision: revision.main,
-            ..Fields::default()
-        }
-        .encode();
+        let stored = Fields { key, ..Fields::default() }.encode();
+        let shown = Fields { key, mod_revision: revision.main, ..Fields::default() }.encode();
         let key = encoding::key(&stored)?;
         self.move_attachment(&key, live.lease, 0);
         let row = LatestRow {
@@ -691,13 +651,9 @@ impl Applier {
                 None => None,
             };
         }
-        let record = RevisionRecord {
-            previous: row.previous,
-            key_value: pair,
-        };
+        let record = RevisionRecord { previous: row.previous, key_value: pair };
         if let Some(row) = history_index::row(revision, &record)? {
-            self.overlay
-                .set_row(Table::HistoryIndex, row, Some(Bytes::new()));
+            self.overlay.set_row(Table::HistoryIndex, row, Some(Bytes::new()));
         }
         self.state.bytes_added += record_bytes(&record);
         self.cache.insert(&key, Metadata::from(&row));
@@ -709,10 +665,7 @@ impl Applier {
             }
         }
         debug_assert!(
-            self.overlay
-                .history
-                .last()
-                .is_none_or(|(last, _, _)| *last < revision),
+            self.overlay.history.last().is_none_or(|(last, _, _)| *last < revision),
             "revisions ascend"
         );
         self.overlay.history.push((revision, tombstone, record));
@@ -766,8 +719,7 @@ impl Applier {
         }
         if to != 0 {
             let row = lease_rows::attachment(to, key);
-            self.overlay
-                .set_row(Table::LeaseKeys, row, Some(Bytes::new()));
+            self.overlay.set_row(Table::LeaseKeys, row, Some(Bytes::new()));
         }
     }
 
@@ -804,23 +756,15 @@ impl Applier {
     fn live_keys(&mut self, range: &KeyRange) -> Result<Vec<(Bytes, Metadata)>, EngineError> {
         if range.is_single() {
             let live = self.live_metadata(&range.start)?;
-            return Ok(live
-                .map(|live| (range.start.clone(), live))
-                .into_iter()
-                .collect());
+            return Ok(live.map(|live| (range.start.clone(), live)).into_iter().collect());
         }
         let mut keys = Vec::new();
-        self.overlay.scan(
-            range,
-            Direction::Forward,
-            RowParts::Metadata,
-            &mut |key, row| {
-                if !row.tombstone {
-                    keys.push((Bytes::copy_from_slice(key), Metadata::from(&row)));
-                }
-                ControlFlow::Continue(())
-            },
-        )?;
+        self.overlay.scan(range, Direction::Forward, RowParts::Metadata, &mut |key, row| {
+            if !row.tombstone {
+                keys.push((Bytes::copy_from_slice(key), Metadata::from(&row)));
+            }
+            ControlFlow::Continue(())
+        })?;
         Ok(keys)
     }
 
@@ -885,9 +829,7 @@ impl Applier {
         self.state.compact_revision = compaction.revision;
         // etcd reads a key to get the revision for the header, and counts that.
         self.tally.ranges += 1;
-        Ok(CommandResponse::Compaction(CompactionResponse {
-            header: header(self.state.revision),
-        }))
+        Ok(CommandResponse::Compaction(CompactionResponse { header: header(self.state.revision) }))
     }
 
     pub(crate) fn execute_lease_grant(&mut self, grant: &LeaseGrantRequest) -> CommandResult {
@@ -901,15 +843,8 @@ impl Applier {
             return Err(EtcdError::LeaseExist);
         }
         self.state.bytes_added += LEASE_BYTES;
-        self.set_lease(LeaseRecord {
-            id: grant.id,
-            granted_ttl: grant.ttl,
-            remaining_ttl: 0,
-        });
-        self.lease_changes.push(LeaseChange::Granted {
-            id: grant.id,
-            ttl: grant.ttl,
-        });
+        self.set_lease(LeaseRecord { id: grant.id, granted_ttl: grant.ttl, remaining_ttl: 0 });
+        self.lease_changes.push(LeaseChange::Granted { id: grant.id, ttl: grant.ttl });
         Ok(CommandResponse::LeaseGrant(LeaseGrantResponse {
             header: header(self.state.revision),
             id: grant.id,
@@ -950,12 +885,9 @@ impl Applier {
         let row = LeaseRecord::row_key(revoke.id);
         self.overlay.set_row(Table::Lease, row, None);
         self.state.bytes_added -= LEASE_BYTES;
-        self.lease_changes
-            .push(LeaseChange::Revoked { id: revoke.id });
+        self.lease_changes.push(LeaseChange::Revoked { id: revoke.id });
         let revision = self.finish(write);
-        Ok(Ok(CommandResponse::LeaseRevoke(LeaseRevokeResponse {
-            header: header(revision),
-        })))
+        Ok(Ok(CommandResponse::LeaseRevoke(LeaseRevokeResponse { header: header(revision) })))
     }
 
     fn execute_lease_checkpoint(&mut self, request: &LeaseCheckpointRequest) -> CommandResult {
@@ -965,14 +897,8 @@ impl Applier {
                 continue;
             };
             let remaining_ttl = checkpoint.remaining_ttl;
-            self.set_lease(LeaseRecord {
-                remaining_ttl,
-                ..*lease
-            });
-            self.lease_changes.push(LeaseChange::Checkpointed {
-                id: checkpoint.id,
-                remaining_ttl,
-            });
+            self.set_lease(LeaseRecord { remaining_ttl, ..*lease });
+            self.lease_changes.push(LeaseChange::Checkpointed { id: checkpoint.id, remaining_ttl });
         }
         Ok(CommandResponse::LeaseCheckpoint(LeaseCheckpointResponse {
             header: header(self.state.revision),
@@ -982,8 +908,7 @@ impl Applier {
     fn set_lease(&mut self, lease: LeaseRecord) {
         self.leases.insert(lease.id, lease);
         let row = LeaseRecord::row_key(lease.id);
-        self.overlay
-            .set_row(Table::Lease, row, Some(lease.encode()));
+        self.overlay.set_row(Table::Lease, row, Some(lease.encode()));
     }
 
     /// The engine under this store.

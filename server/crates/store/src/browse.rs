@@ -72,9 +72,7 @@ fn contains_all(key: &[u8], words: &[Vec<u8>]) -> bool {
         return true;
     }
     let key = key.to_ascii_lowercase();
-    words
-        .iter()
-        .all(|word| key.windows(word.len()).any(|part| part == word))
+    words.iter().all(|word| key.windows(word.len()).any(|part| part == word))
 }
 
 impl Reader {
@@ -138,10 +136,7 @@ impl Reader {
         let mut names = Vec::with_capacity(keys.len());
         for key in keys {
             // One by one: the values of a whole page may be large.
-            let request = RangeRequest {
-                key: key.clone(),
-                ..RangeRequest::default()
-            };
+            let request = RangeRequest { key: key.clone(), ..RangeRequest::default() };
             if let Some(pair) = self.range(&request)?.kvs.first() {
                 let fields = encoding::fields(pair).map_err(EngineError::from)?;
                 let bytes = fields.value.len() as u64;
@@ -157,9 +152,7 @@ impl Reader {
     /// As [`Reader::range`].
     pub fn deletion(&self, key: &[u8]) -> Result<Option<i64>, ReadError> {
         let newest = self.engine().get_latest(key, RowParts::Metadata)?;
-        let deletion = newest
-            .filter(|row| row.tombstone)
-            .map(|row| row.revision.main);
+        let deletion = newest.filter(|row| row.tombstone).map(|row| row.revision.main);
         Ok(deletion.filter(|revision| *revision > self.compact_revision()))
     }
 
@@ -191,12 +184,7 @@ impl Reader {
     fn folder(&self, prefix: Bytes) -> Result<Folder, ReadError> {
         let keys = self.count_below(&prefix)?;
         let places = self.places_in(&range_of(&prefix), keys);
-        let mut folder = Folder {
-            prefix,
-            keys,
-            bytes: 0,
-            has_folders: false,
-        };
+        let mut folder = Folder { prefix, keys, bytes: 0, has_folders: false };
         let (mut read_keys, mut read_bytes) = (0_u32, 0);
         for place in &places {
             let mut request = RangeRequest {

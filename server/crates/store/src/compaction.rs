@@ -47,10 +47,7 @@ pub(crate) fn collect_step(
     let read = read_window(shared, window, batch_revisions.max(1))?;
     let last = read.next.is_none();
     let bytes_removed = shared.bytes_removed.load(Ordering::Relaxed) + read.bytes;
-    let state = CollectedState {
-        finished: if last { window.to } else { finished },
-        bytes_removed,
-    };
+    let state = CollectedState { finished: if last { window.to } else { finished }, bytes_removed };
     let records = read.dead.len();
     if last || !read.dead.is_empty() {
         let mut rows = read.index_rows;
@@ -68,9 +65,7 @@ pub(crate) fn collect_step(
         Some(next) => window.next = next,
         None => {
             garbage.window = None;
-            shared
-                .finished_compact_revision
-                .store(state.finished, Ordering::Release);
+            shared.finished_compact_revision.store(state.finished, Ordering::Release);
         }
     }
     Ok(!last || shared.compact_revision() > state.finished)
@@ -114,37 +109,35 @@ fn read_window(
     let mut records = 0;
     let mut failure = None;
     let to = Revision::new(window.to, i64::MAX);
-    shared
-        .engine
-        .scan_revisions(window.next, to, &mut |revision, tombstone, record| {
-            let dead = read.dead.len() + superseded.len();
-            if dead >= dead_max || records == dead_max.saturating_mul(READ_FOR_EACH_DELETED) {
-                read.next = Some(revision);
-                return ControlFlow::Break(());
-            }
-            records += 1;
-            if tombstone && revision.main < window.to {
-                match encoding::key(&record.key_value) {
-                    Ok(key) => {
-                        // The key must not keep the record's block or page alive in the queue.
-                        let key = Bytes::copy_from_slice(&key);
-                        read.candidates.push((key, revision));
-                    }
-                    Err(error) => {
-                        failure = Some(error);
-                        return ControlFlow::Break(());
-                    }
+    shared.engine.scan_revisions(window.next, to, &mut |revision, tombstone, record| {
+        let dead = read.dead.len() + superseded.len();
+        if dead >= dead_max || records == dead_max.saturating_mul(READ_FOR_EACH_DELETED) {
+            read.next = Some(revision);
+            return ControlFlow::Break(());
+        }
+        records += 1;
+        if tombstone && revision.main < window.to {
+            match encoding::key(&record.key_value) {
+                Ok(key) => {
+                    // The key must not keep the record's block or page alive in the queue.
+                    let key = Bytes::copy_from_slice(&key);
+                    read.candidates.push((key, revision));
                 }
-                if let Err(error) = read.add_dead(revision, true, &record) {
+                Err(error) => {
                     failure = Some(error);
                     return ControlFlow::Break(());
                 }
             }
-            if revision.main > window.from && !record.previous.is_none() {
-                superseded.push(record.previous);
+            if let Err(error) = read.add_dead(revision, true, &record) {
+                failure = Some(error);
+                return ControlFlow::Break(());
             }
-            ControlFlow::Continue(())
-        })?;
+        }
+        if revision.main > window.from && !record.previous.is_none() {
+            superseded.push(record.previous);
+        }
+        ControlFlow::Continue(())
+    })?;
     if let Some(error) = failure {
         return Err(error.into());
     }

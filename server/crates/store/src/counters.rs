@@ -50,8 +50,7 @@ impl StoreCounters {
     }
 
     pub(crate) fn count_collected(&self, records: usize) {
-        self.collected_records
-            .fetch_add(records as u64, Ordering::Relaxed);
+        self.collected_records.fetch_add(records as u64, Ordering::Relaxed);
     }
 
     /// Counts a read outside of the apply thread.
@@ -77,13 +76,7 @@ pub(crate) struct UncommittedCounts {
 impl UncommittedCounts {
     /// A command, or the reading part of one, has ended.
     pub fn finish_command(&mut self) {
-        let Self {
-            ranges,
-            puts,
-            deletes,
-            put_bytes,
-            finished,
-        } = self;
+        let Self { ranges, puts, deletes, put_bytes, finished } = self;
         finished.transactions += u64::from(*ranges + *puts + *deletes > 1);
         finished.ranges += std::mem::take(ranges);
         finished.puts += std::mem::take(puts);

@@ -74,10 +74,7 @@ fn put_bytes(encoded: &mut Vec<u8>, tag: u8, bytes: &[u8]) {
 /// # Errors
 /// [`RecordError`] for bytes that are no `KeyValue`.
 pub(crate) fn fields(encoded: &EncodedKeyValue) -> Result<Fields<'_>, RecordError> {
-    let error = || RecordError {
-        what: "key-value pair",
-        bytes: encoded.0.len(),
-    };
+    let error = || RecordError { what: "key-value pair", bytes: encoded.0.len() };
     let mut fields = Fields::default();
     let mut rest = &encoded.0[..];
     while let Some((&tag, after)) = rest.split_first() {
@@ -127,14 +124,7 @@ mod tests {
             (&[7; 200], &[9; 70_000], [2, 128, 1, i64::MIN]),
         ] {
             let [create_revision, mod_revision, version, lease] = numbers;
-            let mine = Fields {
-                key,
-                create_revision,
-                mod_revision,
-                version,
-                value,
-                lease,
-            };
+            let mine = Fields { key, create_revision, mod_revision, version, value, lease };
             let expected = EncodedKeyValue::from(&KeyValue {
                 key: Bytes::copy_from_slice(key),
                 create_revision,
@@ -148,12 +138,7 @@ mod tests {
             let back = fields(&encoded).expect("just encoded");
             assert_eq!((back.key, back.value), (key, value));
             assert_eq!(
-                [
-                    back.create_revision,
-                    back.mod_revision,
-                    back.version,
-                    back.lease
-                ],
+                [back.create_revision, back.mod_revision, back.version, back.lease],
                 numbers
             );
         }
@@ -161,13 +146,7 @@ mod tests {
 
     #[test]
     fn damaged_pairs_are_an_error_not_a_panic() {
-        for bytes in [
-            &b"\x0a"[..],
-            b"\x0a\x05ab",
-            b"\x10",
-            b"\x99\x01",
-            b"\x10\xff",
-        ] {
+        for bytes in [&b"\x0a"[..], b"\x0a\x05ab", b"\x10", b"\x99\x01", b"\x10\xff"] {
             assert!(fields(&EncodedKeyValue(Bytes::copy_from_slice(bytes))).is_err());
         }
     }

@@ -204,10 +204,7 @@ pub trait Engine: Send + Sync + 'static {
         &self,
         revisions: &[Revision],
     ) -> Result<Vec<Option<(bool, RevisionRecord)>>, EngineError> {
-        revisions
-            .iter()
-            .map(|revision| self.get_revision(*revision))
-            .collect()
+        revisions.iter().map(|revision| self.get_revision(*revision)).collect()
     }
 
     /// Visits the records of the history from `from` on (included), ascending, up to `to`

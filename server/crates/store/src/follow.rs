@@ -72,10 +72,7 @@ impl Applier {
         for id in &followed.ended_leases {
             // The deletion of its keys may be on its way.
             if self.lease_keys(*id)?.is_empty() {
-                let revoke = LeaseRevokeCommand {
-                    id: *id,
-                    expired_in_term: 0,
-                };
+                let revoke = LeaseRevokeCommand { id: *id, expired_in_term: 0 };
                 // An error says that it is not known.
                 let _ = self.execute_lease_revoke(&revoke, 0)?;
             }
@@ -83,10 +80,7 @@ impl Applier {
         let revision = followed.compact_revision;
         if revision > 0 && revision <= self.revision() {
             // An error says that it was done.
-            let _ = self.execute_compaction(&CompactionRequest {
-                revision,
-                physical: false,
-            });
+            let _ = self.execute_compaction(&CompactionRequest { revision, physical: false });
         }
         Ok(Ok(done))
     }
@@ -137,10 +131,8 @@ impl Applier {
         let mut write = self.begin();
         for Change { is_deletion, pair } in changes {
             if *is_deletion {
-                let delete = DeleteRangeRequest {
-                    key: pair.key.clone(),
-                    ..DeleteRangeRequest::default()
-                };
+                let delete =
+                    DeleteRangeRequest { key: pair.key.clone(), ..DeleteRangeRequest::default() };
                 self.delete_range(&mut write, &delete)?;
                 continue;
             }
@@ -165,9 +157,7 @@ impl Change {
     fn read(event: &Event) -> Result<Self, EngineError> {
         let pair = event.kv.as_ref().map(EncodedKeyValue::decode);
         let pair = pair.transpose().map_err(|error| {
-            EngineError::Storage(format!(
-                "a change of the followed cluster is damaged: {error}"
-            ))
+            EngineError::Storage(format!("a change of the followed cluster is damaged: {error}"))
         })?;
         Ok(Self {
             is_deletion: event.r#type == EventType::Delete as i32,

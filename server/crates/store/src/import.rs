@@ -86,8 +86,7 @@ impl Importer {
         }
         self.last = revision;
         self.pending_bytes += key_value.len();
-        self.pending
-            .push((revision, tombstone, EncodedKeyValue(key_value)));
+        self.pending.push((revision, tombstone, EncodedKeyValue(key_value)));
         if self.pending.len() == BATCH_RECORDS || self.pending_bytes >= BATCH_BYTES {
             self.write_batch()?;
         }
@@ -98,10 +97,8 @@ impl Importer {
         let pending = std::mem::take(&mut self.pending);
         self.pending_bytes = 0;
         let mut latest = self.latest_rows(&pending)?;
-        let mut batch = WriteBatch {
-            rows: std::mem::take(&mut self.rows),
-            ..WriteBatch::default()
-        };
+        let mut batch =
+            WriteBatch { rows: std::mem::take(&mut self.rows), ..WriteBatch::default() };
         for (revision, tombstone, key_value) in pending {
             let fields = encoding::fields(&key_value)?;
             let mut previous = Revision::NONE;
@@ -121,14 +118,9 @@ impl Importer {
                 };
                 latest.insert(key, Some(row));
             }
-            let record = RevisionRecord {
-                previous,
-                key_value,
-            };
+            let record = RevisionRecord { previous, key_value };
             if let Some(row) = history_index::row(revision, &record)? {
-                batch
-                    .rows
-                    .push((Table::HistoryIndex, row, Some(Bytes::new())));
+                batch.rows.push((Table::HistoryIndex, row, Some(Bytes::new())));
             }
             self.bytes_added += record_bytes(&record);
             batch.put_revisions.push((revision, tombstone, record));
@@ -191,11 +183,7 @@ impl Importer {
     /// # Errors
     /// [`EngineError`] when the numbers contradict the records, and when the engine fails.
     pub fn finish(mut self, numbers: StoreNumbers) -> Result<SharedEngine, EngineError> {
-        let StoreNumbers {
-            revision,
-            compact_revision,
-            finished_compact_revision,
-        } = numbers;
+        let StoreNumbers { revision, compact_revision, finished_compact_revision } = numbers;
         if self.last.main > revision || compact_revision != self.compact_revision {
             return Err(EngineError::Storage(format!(
                 "the copy contradicts itself: its last record has revision {}, its header revision {revision} and \
@@ -204,22 +192,11 @@ impl Importer {
             )));
         }
         self.write_batch()?;
-        let state = StoreState {
-            revision,
-            compact_revision,
-            bytes_added: self.bytes_added,
-        };
-        let collected = CollectedState {
-            finished: finished_compact_revision,
-            bytes_removed: 0,
-        };
+        let state = StoreState { revision, compact_revision, bytes_added: self.bytes_added };
+        let collected = CollectedState { finished: finished_compact_revision, bytes_removed: 0 };
         let mut batch = WriteBatch::default();
-        batch
-            .rows
-            .push((Table::Meta, STATE_ROW, Some(state.encode())));
-        batch
-            .rows
-            .push((Table::Meta, COLLECTED_ROW, Some(collected.encode())));
+        batch.rows.push((Table::Meta, STATE_ROW, Some(state.encode())));
+        batch.rows.push((Table::Meta, COLLECTED_ROW, Some(collected.encode())));
         self.count_keys(&mut batch)?;
         self.engine.write(batch)?;
         self.engine.flush()?;

@@ -42,10 +42,7 @@ pub(crate) type BlockChanges = BTreeMap<Bytes, Option<u64>>;
 impl KeyCounts {
     /// The blocks of an empty store.
     pub fn new(revision: i64) -> Self {
-        Self {
-            blocks: BTreeMap::from([(Bytes::new(), 0)]),
-            revision,
-        }
+        Self { blocks: BTreeMap::from([(Bytes::new(), 0)]), revision }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -116,10 +113,9 @@ impl KeyCounts {
 
     /// Reads a stored number.
     pub fn decode(stored: &[u8]) -> Result<u64, RecordError> {
-        let bytes = stored.try_into().map_err(|_| RecordError {
-            what: "key count row",
-            bytes: stored.len(),
-        })?;
+        let bytes = stored
+            .try_into()
+            .map_err(|_| RecordError { what: "key count row", bytes: stored.len() })?;
         Ok(u64::from_be_bytes(bytes))
     }
 
@@ -138,10 +134,7 @@ impl KeyCounts {
     pub fn sum(&self, range: &KeyRange) -> BlockSum {
         let end = match &range.end {
             RangeEnd::Single => {
-                return BlockSum {
-                    whole_keys: 0,
-                    partial: vec![range.clone()],
-                };
+                return BlockSum { whole_keys: 0, partial: vec![range.clone()] };
             }
             RangeEnd::Open => None,
             RangeEnd::Before(end) => Some(end),
@@ -164,23 +157,14 @@ impl KeyCounts {
             sum.whole_keys += *count as i64;
         }
         let (Some(first), Some((last, last_count))) = (first, last) else {
-            return BlockSum {
-                whole_keys: 0,
-                partial: vec![range.clone()],
-            };
+            return BlockSum { whole_keys: 0, partial: vec![range.clone()] };
         };
         if *first > start {
-            sum.partial.push(KeyRange {
-                start,
-                end: RangeEnd::Before(first.clone()),
-            });
+            sum.partial.push(KeyRange { start, end: RangeEnd::Before(first.clone()) });
         }
         if self.fence_after(last) != end {
             sum.whole_keys -= last_count as i64;
-            sum.partial.push(KeyRange {
-                start: last.clone(),
-                end: range.end.clone(),
-            });
+            sum.partial.push(KeyRange { start: last.clone(), end: range.end.clone() });
         }
         sum
     }
@@ -289,10 +273,7 @@ mod tests {
             (range("e", ""), 0, vec![range("e", "")]),
             (range("f", "e"), 0, vec![]),
         ] {
-            let expected = BlockSum {
-                whole_keys,
-                partial,
-            };
+            let expected = BlockSum { whole_keys, partial };
             assert_eq!(counts.sum(&asked), expected, "{asked:?}");
         }
     }
@@ -303,11 +284,7 @@ mod tests {
         let gone = [(Bytes::from("e"), false), (Bytes::from("i"), false)];
         let changes = counts.changes(gone.iter().map(|(key, created)| (key, *created)));
         counts.apply(changes.expect("the keys were counted"));
-        assert_eq!(
-            counts.blocks,
-            BTreeMap::from([(Bytes::new(), 81)]),
-            "50 + 31 + 0"
-        );
+        assert_eq!(counts.blocks, BTreeMap::from([(Bytes::new(), 81)]), "50 + 31 + 0");
         let uncounted = [Bytes::from("x")];
         let mut counts = self::counts(&[("m", 0)]);
         let gone = uncounted.iter().map(|key| (key, false));

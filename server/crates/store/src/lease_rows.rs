@@ -38,10 +38,7 @@ impl LeaseRecord {
 
     /// Reads a row.
     pub(crate) fn decode(key: &[u8], value: &[u8]) -> Result<Self, RecordError> {
-        let error = || RecordError {
-            what: "lease row",
-            bytes: value.len(),
-        };
+        let error = || RecordError { what: "lease row", bytes: value.len() };
         let id = key.try_into().map(i64::from_be_bytes);
         let Some((&FORMAT, mut rest)) = value.split_first() else {
             return Err(error());
@@ -67,9 +64,6 @@ pub(crate) fn attachment(id: i64, key: &[u8]) -> Bytes {
 pub(crate) fn attached_key(row_key: &[u8]) -> Result<Bytes, RecordError> {
     match row_key.get(8..) {
         Some(key) if !key.is_empty() => Ok(Bytes::copy_from_slice(key)),
-        _ => Err(RecordError {
-            what: "lease key row",
-            bytes: row_key.len(),
-        }),
+        _ => Err(RecordError { what: "lease key row", bytes: row_key.len() }),
     }
 }

@@ -51,10 +51,7 @@ impl MemoryEngine {
     pub fn open_checkpoint(directory: &Path) -> Result<Self, EngineError> {
         let rows = snapshot_file::read(directory)?;
         let bytes = rows.bytes();
-        Ok(Self {
-            rows: RwLock::new(rows),
-            bytes: AtomicI64::new(bytes),
-        })
+        Ok(Self { rows: RwLock::new(rows), bytes: AtomicI64::new(bytes) })
     }
 
     fn view(&self) -> MemoryView<'_> {
@@ -95,10 +92,7 @@ impl Engine for MemoryEngine {
         _: RowParts,
     ) -> Result<Vec<Option<LatestRow>>, EngineError> {
         let rows = self.rows.read();
-        Ok(keys
-            .iter()
-            .map(|key| rows.latest.get(key).cloned())
-            .collect())
+        Ok(keys.iter().map(|key| rows.latest.get(key).cloned()).collect())
     }
 
     fn scan_latest(
@@ -239,12 +233,7 @@ impl Engine for MemoryEngine {
     }
 
     fn write(&self, batch: WriteBatch) -> Result<(), EngineError> {
-        let WriteBatch {
-            latest,
-            put_revisions,
-            delete_revisions,
-            rows: table_rows,
-        } = batch;
+        let WriteBatch { latest, put_revisions, delete_revisions, rows: table_rows } = batch;
         let mut change = 0;
         let mut freed = Vec::new();
         {
@@ -284,9 +273,7 @@ impl Engine for MemoryEngine {
         key: &[u8],
     ) -> Result<Option<Bytes>, EngineError> {
         let view = self.view();
-        snapshot_file::write(into, &view.tables, |from, chunk| {
-            view.next_records(from, chunk)
-        })?;
+        snapshot_file::write(into, &view.tables, |from, chunk| view.next_records(from, chunk))?;
         Ok(view.tables[table as usize].get(key).cloned())
     }
 
@@ -296,10 +283,7 @@ impl Engine for MemoryEngine {
 
     fn size(&self) -> Result<EngineSize, EngineError> {
         let bytes = self.bytes.load(Ordering::Relaxed);
-        Ok(EngineSize {
-            physical_bytes: u64::try_from(bytes).unwrap_or(0),
-            latest_bytes: 0,
-        })
+        Ok(EngineSize { physical_bytes: u64::try_from(bytes).unwrap_or(0), latest_bytes: 0 })
     }
 
     fn is_persistent(&self) -> bool {

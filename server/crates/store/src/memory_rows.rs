@@ -88,11 +88,7 @@ impl Rows {
 
     pub fn bytes(&self) -> i64 {
         let latest: i64 = self.latest.keys().map(|key| latest_bytes(key)).sum();
-        let revisions: i64 = self
-            .revisions
-            .values()
-            .map(|(_, record)| record_bytes(record))
-            .sum();
+        let revisions: i64 = self.revisions.values().map(|(_, record)| record_bytes(record)).sum();
         let rows: i64 = self
             .tables
             .iter()
@@ -115,10 +111,7 @@ const _: () = {
     // `tables` is indexed by `Table as usize`.
     let mut index = 0;
     while index < Table::ALL.len() {
-        assert!(
-            Table::ALL[index] as usize == index,
-            "Table::ALL is in the order of the enum"
-        );
+        assert!(Table::ALL[index] as usize == index, "Table::ALL is in the order of the enum");
         index += 1;
     }
 };

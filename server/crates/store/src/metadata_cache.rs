@@ -239,13 +239,7 @@ mod tests {
         let mut cache = MetadataCache::new(1 << 20);
         cache.insert(b"a", metadata(1));
         let Fingerprint { slot, check } = cache.fingerprint(b"a");
-        cache.young.insert(
-            slot,
-            Entry {
-                check: !check,
-                metadata: metadata(2).into(),
-            },
-        );
+        cache.young.insert(slot, Entry { check: !check, metadata: metadata(2).into() });
         assert_eq!(cache.get(b"a"), None);
         assert!(!cache.contains(b"a"));
     }

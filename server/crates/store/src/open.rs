@@ -105,21 +105,18 @@ fn load_counts(engine: &SharedEngine, revision: i64) -> Result<(KeyCounts, bool)
 fn load_leases(engine: &SharedEngine) -> Result<HashMap<i64, LeaseRecord>, EngineError> {
     let mut leases = HashMap::new();
     let mut failure = None;
-    engine.scan_rows(
-        Table::Lease,
-        b"",
-        b"",
-        &mut |key, value| match LeaseRecord::decode(key, value) {
-            Ok(lease) => {
-                leases.insert(lease.id, lease);
-                ControlFlow::Continue(())
-            }
-            Err(error) => {
-                failure = Some(error);
-                ControlFlow::Break(())
-            }
-        },
-    )?;
+    engine.scan_rows(Table::Lease, b"", b"", &mut |key, value| match LeaseRecord::decode(
+        key, value,
+    ) {
+        Ok(lease) => {
+            leases.insert(lease.id, lease);
+            ControlFlow::Continue(())
+        }
+        Err(error) => {
+            failure = Some(error);
+            ControlFlow::Break(())
+        }
+    })?;
     match failure {
         Some(error) => Err(error.into()),
         None => Ok(leases),

@@ -49,9 +49,7 @@ impl Overlay {
         if revision.main <= self.committed_revision {
             return self.shared.engine.get_revision(revision);
         }
-        let found = self
-            .history
-            .binary_search_by_key(&revision, |(revision, _, _)| *revision);
+        let found = self.history.binary_search_by_key(&revision, |(revision, _, _)| *revision);
         Ok(found.ok().map(|index| {
             let (_, tombstone, record) = &self.history[index];
             (*tombstone, record.clone())
@@ -79,12 +77,10 @@ impl Overlay {
         prefix: &[u8],
     ) -> Result<Vec<(Bytes, Bytes)>, EngineError> {
         let mut found = BTreeMap::new();
-        self.shared
-            .engine
-            .scan_rows(table, prefix, prefix, &mut |key, value| {
-                found.insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
-                ControlFlow::Continue(())
-            })?;
+        self.shared.engine.scan_rows(table, prefix, prefix, &mut |key, value| {
+            found.insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
+            ControlFlow::Continue(())
+        })?;
         let from = (table, Bytes::copy_from_slice(prefix));
         for ((_, key), value) in self
             .rows
@@ -111,16 +107,10 @@ impl Overlay {
         let keys = std::mem::take(&mut self.keys);
         let rows = std::mem::take(&mut self.rows);
         WriteBatch {
-            latest: keys
-                .into_iter()
-                .map(|(key, changed)| (key, Some(changed.row)))
-                .collect(),
+            latest: keys.into_iter().map(|(key, changed)| (key, Some(changed.row))).collect(),
             put_revisions: std::mem::take(&mut self.history),
             delete_revisions: Vec::new(),
-            rows: rows
-                .into_iter()
-                .map(|((table, key), value)| (table, key, value))
-                .collect(),
+            rows: rows.into_iter().map(|((table, key), value)| (table, key, value)).collect(),
         }
     }
 
@@ -172,33 +162,28 @@ impl View for Overlay {
     ) -> Result<(), EngineError> {
         let mut changed = self.changed_keys(range, direction).peekable();
         if changed.peek().is_none() {
-            return self
-                .shared
-                .engine
-                .scan_latest(range, direction, parts, visit);
+            return self.shared.engine.scan_latest(range, direction, parts, visit);
         }
         let mut stopped = false;
-        self.shared
-            .engine
-            .scan_latest(range, direction, parts, &mut |key, row| {
-                let comes_first = |other: &[u8]| match direction {
-                    Direction::Forward => other < key,
-                    Direction::Backward => other > key,
-                };
-                while let Some((other, newer)) = changed.next_if(|(other, _)| comes_first(other)) {
-                    if visit(other, newer.row.clone()).is_break() {
-                        stopped = true;
-                        return ControlFlow::Break(());
-                    }
+        self.shared.engine.scan_latest(range, direction, parts, &mut |key, row| {
+            let comes_first = |other: &[u8]| match direction {
+                Direction::Forward => other < key,
+                Direction::Backward => other > key,
+            };
+            while let Some((other, newer)) = changed.next_if(|(other, _)| comes_first(other)) {
+                if visit(other, newer.row.clone()).is_break() {
+                    stopped = true;
+                    return ControlFlow::Break(());
                 }
-                let row = match changed.next_if(|(other, _)| *other == key) {
-                    Some((_, newer)) => newer.row.clone(),
-                    None => row,
-                };
-                let flow = visit(key, row);
-                stopped = flow.is_break();
-                flow
-            })?;
+            }
+            let row = match changed.next_if(|(other, _)| *other == key) {
+                Some((_, newer)) => newer.row.clone(),
+                None => row,
+            };
+            let flow = visit(key, row);
+            stopped = flow.is_break();
+            flow
+        })?;
         if !stopped {
             for (key, newer) in changed {
                 if visit(key, newer.row.clone()).is_break() {
@@ -213,9 +198,6 @@ impl View for Overlay {
         &self,
         revisions: &[Revision],
     ) -> Result<Vec<Option<(bool, RevisionRecord)>>, EngineError> {
-        revisions
-            .iter()
-            .map(|revision| self.revision(*revision))
-            .collect()
+        revisions.iter().map(|revision| self.revision(*revision)).collect()
     }
 }

@@ -53,15 +53,9 @@ pub(crate) fn execute(
         return Ok(Answer::default());
     }
     if request.count_only {
-        return Ok(Answer {
-            count: counter(&range)?,
-            ..Answer::default()
-        });
+        return Ok(Answer { count: counter(&range)?, ..Answer::default() });
     }
-    let want = match (
-        request.keys_only,
-        request.sort_target == SortTarget::Value as i32,
-    ) {
+    let want = match (request.keys_only, request.sort_target == SortTarget::Value as i32) {
         (true, false) => NeededData::KeyOnlyPair,
         _ => NeededData::Pair,
     };
@@ -91,11 +85,7 @@ pub(crate) fn execute(
     if request.keys_only && want == NeededData::Pair {
         for key_value in &mut answer.key_values {
             let fields = encoding::fields(key_value)?;
-            *key_value = Fields {
-                value: &[],
-                ..fields
-            }
-            .encode();
+            *key_value = Fields { value: &[], ..fields }.encode();
         }
     }
     Ok(answer)
@@ -138,15 +128,8 @@ fn passes(live: &LiveKey, request: &RangeRequest) -> bool {
     let within = |number: i64, min: i64, max: i64| {
         (max == 0 || number <= max) && (min == 0 || number >= min)
     };
-    within(
-        live.mod_revision,
-        request.min_mod_revision,
-        request.max_mod_revision,
-    ) && within(
-        live.create_revision,
-        request.min_create_revision,
-        request.max_create_revision,
-    )
+    within(live.mod_revision, request.min_mod_revision, request.max_mod_revision)
+        && within(live.create_revision, request.min_create_revision, request.max_create_revision)
 }
 
 /// Keys in key order. With `cut` the scan ends at the first key beyond the limit, and the count is
@@ -167,30 +150,22 @@ fn collect(
         true if limit > 0 => limit.saturating_add(1),
         _ => 0,
     };
-    scan_live(
-        view,
-        range,
-        direction,
-        revision,
-        want,
-        expected,
-        &mut |live| {
-            answer.count += 1;
-            if !passes(&live, request) {
-                return ControlFlow::Continue(());
-            }
-            if limit == 0 || answer.key_values.len() < limit {
-                answer.key_values.push(live.key_value);
-                return ControlFlow::Continue(());
-            }
-            answer.more = true;
-            if cut {
-                answer.count = -1;
-                return ControlFlow::Break(());
-            }
-            ControlFlow::Continue(())
-        },
-    )?;
+    scan_live(view, range, direction, revision, want, expected, &mut |live| {
+        answer.count += 1;
+        if !passes(&live, request) {
+            return ControlFlow::Continue(());
+        }
+        if limit == 0 || answer.key_values.len() < limit {
+            answer.key_values.push(live.key_value);
+            return ControlFlow::Continue(());
+        }
+        answer.more = true;
+        if cut {
+            answer.count = -1;
+            return ControlFlow::Break(());
+        }
+        ControlFlow::Continue(())
+    })?;
     Ok(answer)
 }
 
@@ -207,26 +182,13 @@ fn first_keys_by_target(
     let mut ranked = Vec::new();
     let fetched = limit.saturating_add(1);
     let direction = Direction::Forward;
-    scan_live(
-        view,
-        range,
-        direction,
-        revision,
-        want,
-        fetched,
-        &mut |live| {
-            ranked.push(RankedPair::new(
-                live,
-                ranked.len(),
-                Sequence::Ascending,
-                request,
-            ));
-            match ranked.len() == fetched {
-                true => ControlFlow::Break(()),
-                false => ControlFlow::Continue(()),
-            }
-        },
-    )?;
+    scan_live(view, range, direction, revision, want, fetched, &mut |live| {
+        ranked.push(RankedPair::new(live, ranked.len(), Sequence::Ascending, request));
+        match ranked.len() == fetched {
+            true => ControlFlow::Break(()),
+            false => ControlFlow::Continue(()),
+        }
+    })?;
     ranked.sort();
     let more = ranked.len() > limit;
     let count = match more {
@@ -297,22 +259,13 @@ impl RankedPair {
             true => live.value(),
             false => Bytes::new(),
         };
-        Self {
-            number,
-            value,
-            position,
-            sequence,
-            key_value: live.key_value,
-        }
+        Self { number, value, position, sequence, key_value: live.key_value }
     }
 }
 
 impl Ord for RankedPair {
     fn cmp(&self, other: &Self) -> Ordering {
-        let rank = self
-            .number
-            .cmp(&other.number)
-            .then_with(|| self.value.cmp(&other.value));
+        let rank = self.number.cmp(&other.number).then_with(|| self.value.cmp(&other.value));
         match self.sequence {
             Sequence::Ascending => rank,
             Sequence::Descending => rank.reverse(),

@@ -148,9 +148,7 @@ impl Reader {
 
     /// The compact revision up to which everything dead is deleted on this member; -1: none.
     pub fn finished_compact_revision(&self) -> i64 {
-        self.shared
-            .finished_compact_revision
-            .load(Ordering::Acquire)
+        self.shared.finished_compact_revision.load(Ordering::Acquire)
     }
 
     /// Live keys at the published revision.
@@ -158,8 +156,7 @@ impl Reader {
     /// # Errors
     /// [`EngineError`] when the engine fails.
     pub fn key_count(&self) -> Result<i64, EngineError> {
-        self.count_at(&KeyRange::all(), self.revision())
-            .map_err(ScanError::into_engine_error)
+        self.count_at(&KeyRange::all(), self.revision()).map_err(ScanError::into_engine_error)
     }
 
     /// Counters of this member since its start.
@@ -198,10 +195,7 @@ impl Reader {
         let revision = readable(request.revision, current, self.compact_revision())?;
         Ok(RangeCursor {
             reader: self.clone(),
-            request: RangeRequest {
-                revision,
-                ..request.clone()
-            },
+            request: RangeRequest { revision, ..request.clone() },
             current,
             streamed: 0,
             limit: request.limit.max(0),
@@ -221,11 +215,7 @@ impl Reader {
             "a transaction that writes is executed by the apply thread"
         );
         self.read_at(0, |current, _| {
-            let mut state = StateAt {
-                view: &*self.shared,
-                revision: current,
-                reads: 0,
-            };
+            let mut state = StateAt { view: &*self.shared, revision: current, reads: 0 };
             let mut path = txn::Path::new();
             txn::choose_path(&mut state, request, &mut path)?;
             let succeeded = txn::next_branch(&mut path.iter());
@@ -239,21 +229,13 @@ impl Reader {
             for range in ranges() {
                 txn::check_range(range, current, self.compact_revision())?;
             }
-            self.shared
-                .counters
-                .count_ranges(state.reads + ranges().count() as u64);
+            self.shared.counters.count_ranges(state.reads + ranges().count() as u64);
             let mut responses = Vec::with_capacity(ops.len());
             for range in ranges() {
                 let response = self.range_in_txn(range, current)?;
-                responses.push(ResponseOp {
-                    response: Some(Response::ResponseRange(response)),
-                });
+                responses.push(ResponseOp { response: Some(Response::ResponseRange(response)) });
             }
-            Ok(TxnResponse {
-                header: header(current),
-                succeeded,
-                responses,
-            })
+            Ok(TxnResponse { header: header(current), succeeded, responses })
         })
     }
 
@@ -278,10 +260,7 @@ impl Reader {
         };
         check()?;
         if from > to {
-            return Ok(EventScan {
-                batches: Vec::new(),
-                next: from,
-            });
+            return Ok(EventScan { batches: Vec::new(), next: from });
         }
         let mut collector = EventCollector::new(max_bytes, from);
         let mut failure = None;
@@ -354,12 +333,7 @@ impl Reader {
             let purpose = hash::Purpose::Call;
             let hash = hash::hash_at(engine, hash_revision, compact_revision, finished, purpose)?;
             if self.compact_revision() == compact_revision {
-                return Ok(HashKv {
-                    hash,
-                    revision: current,
-                    compact_revision,
-                    hash_revision,
-                });
+                return Ok(HashKv { hash, revision: current, compact_revision, hash_revision });
             }
         }
         Err(overtaken().into())
@@ -403,9 +377,7 @@ impl Reader {
     /// [`EngineError`] when the engine fails.
     pub fn leases(&self) -> Result<Vec<LeaseRecord>, EngineError> {
         let rows = self.scan_rows(Table::Lease, b"")?;
-        rows.iter()
-            .map(|(key, value)| Ok(LeaseRecord::decode(key, value)?))
-            .collect()
+        rows.iter().map(|(key, value)| Ok(LeaseRecord::decode(key, value)?)).collect()
     }
 
     /// The keys that are attached to a lease, in order.
@@ -414,9 +386,7 @@ impl Reader {
     /// [`EngineError`] when the engine fails.
     pub fn lease_keys(&self, id: i64) -> Result<Vec<Bytes>, EngineError> {
         let rows = self.scan_rows(Table::LeaseKeys, &id.to_be_bytes())?;
-        rows.iter()
-            .map(|(key, _)| Ok(lease_rows::attached_key(key)?))
-            .collect()
+        rows.iter().map(|(key, _)| Ok(lease_rows::attached_key(key)?)).collect()
     }
 
     /// A committed row of another table.
@@ -453,10 +423,7 @@ impl Reader {
         let logical_bytes = self.logical_bytes() + EMPTY_STORE_BYTES;
         let engine = self.shared.engine.size()?;
         let physical_bytes = engine.physical_bytes.saturating_sub(engine.latest_bytes);
-        Ok(StoreSize {
-            logical_bytes,
-            physical_bytes: physical_bytes.max(logical_bytes),
-        })
+        Ok(StoreSize { logical_bytes, physical_bytes: physical_bytes.max(logical_bytes) })
     }
 
     /// [`StoreSize::logical_bytes`] alone, which costs two loads.
@@ -703,9 +670,7 @@ fn hide_superseded(scan: &mut EventScan, compact_revision: i64) {
     };
     if batch.revision == compact_revision {
         let superseded: HashSet<Revision> = batch.events.iter().map(|e| e.previous).collect();
-        batch
-            .events
-            .retain(|event| !superseded.contains(&event.revision));
+        batch.events.retain(|event| !superseded.contains(&event.revision));
     }
 }
 
@@ -756,9 +721,7 @@ fn readable(named: i64, current: i64, compacted: i64) -> Result<i64, EtcdError> 
 }
 
 fn overtaken() -> EngineError {
-    EngineError::Storage(format!(
-        "compactions overtook a read {ATTEMPTS_MAX} times in a row"
-    ))
+    EngineError::Storage(format!("compactions overtook a read {ATTEMPTS_MAX} times in a row"))
 }
 
 /// Groups records into whole revisions.
@@ -774,13 +737,7 @@ struct EventCollector {
 
 impl EventCollector {
     fn new(max_bytes: usize, from: i64) -> Self {
-        Self {
-            batches: Vec::new(),
-            bytes: 0,
-            max_bytes,
-            current: from,
-            stopped_at: None,
-        }
+        Self { batches: Vec::new(), bytes: 0, max_bytes, current: from, stopped_at: None }
     }
 
     fn add(
@@ -805,12 +762,7 @@ impl EventCollector {
         let key = record.key_value.0.slice_ref(fields.key);
         let created = !tombstone && fields.version == 1;
         let key_value = match tombstone {
-            true => Fields {
-                key: &key,
-                mod_revision: revision.main,
-                ..Fields::default()
-            }
-            .encode(),
+            true => Fields { key: &key, mod_revision: revision.main, ..Fields::default() }.encode(),
             false => record.key_value,
         };
         let event = StoredEvent {
@@ -824,18 +776,12 @@ impl EventCollector {
         };
         match self.batches.last_mut() {
             Some(batch) if batch.revision == revision.main => batch.events.push(event),
-            _ => self.batches.push(RevisionEvents {
-                revision: revision.main,
-                events: vec![event],
-            }),
+            _ => self.batches.push(RevisionEvents { revision: revision.main, events: vec![event] }),
         }
         Ok(ControlFlow::Continue(()))
     }
 
     fn finish(self, to: i64) -> EventScan {
-        EventScan {
-            batches: self.batches,
-            next: self.stopped_at.unwrap_or(to + 1),
-        }
+        EventScan { batches: self.batches, next: self.stopped_at.unwrap_or(to + 1) }
     }
 }

@@ -63,11 +63,7 @@ struct Changes {
 
 impl Changes {
     fn now(&self) -> i64 {
-        if self.count > 0 {
-            self.begin + 1
-        } else {
-            self.begin
-        }
+        if self.count > 0 { self.begin + 1 } else { self.begin }
     }
 }
 
@@ -78,10 +74,7 @@ impl Default for ReferenceModel {
 }
 
 fn header(revision: i64) -> Option<ResponseHeader> {
-    Some(ResponseHeader {
-        revision,
-        ..Default::default()
-    })
+    Some(ResponseHeader { revision, ..Default::default() })
 }
 
 impl ReferenceModel {
@@ -140,10 +133,7 @@ impl ReferenceModel {
 
     /// Executes a command that the RPC layer would let pass.
     pub fn execute(&mut self, command: &Command, term: u64) -> CommandResult {
-        let mut changes = Changes {
-            begin: self.revision,
-            count: 0,
-        };
+        let mut changes = Changes { begin: self.revision, count: 0 };
         let response = match command.request.as_ref().expect("a command is set") {
             Request::Put(put) => {
                 self.check_put(put)?;
@@ -161,9 +151,7 @@ impl ReferenceModel {
             }
             Request::Compaction(request) => {
                 self.compact(request.revision)?;
-                CommandResponse::Compaction(CompactionResponse {
-                    header: header(self.revision),
-                })
+                CommandResponse::Compaction(CompactionResponse { header: header(self.revision) })
             }
             Request::LeaseGrant(grant) => {
                 if self.leases.contains_key(&grant.id) {
@@ -187,9 +175,7 @@ impl ReferenceModel {
                 for key in self.lease_keys(revoke.id) {
                     self.write(&mut changes, key, None);
                 }
-                CommandResponse::LeaseRevoke(LeaseRevokeResponse {
-                    header: header(changes.now()),
-                })
+                CommandResponse::LeaseRevoke(LeaseRevokeResponse { header: header(changes.now()) })
             }
             Request::LeaseCheckpoint(request) => {
                 for checkpoint in &request.checkpoints {
@@ -221,10 +207,8 @@ impl ReferenceModel {
     /// Answers a transaction that only reads.
     pub fn read_only_txn(&self, request: &TxnRequest) -> Result<TxnResponse, EtcdError> {
         let mut scratch = self.clone();
-        let command = Command {
-            request: Some(Request::Txn(request.clone())),
-            ..Command::default()
-        };
+        let command =
+            Command { request: Some(Request::Txn(request.clone())), ..Command::default() };
         match scratch.execute(&command, 0)? {
             CommandResponse::Txn(response) => Ok(response),
             other => panic!("a transaction answers {other:?}"),
@@ -239,11 +223,7 @@ impl ReferenceModel {
         if revision > self.revision {
             return Err(EtcdError::FutureRev);
         }
-        let at = if revision == 0 {
-            self.revision
-        } else {
-            revision
-        };
+        let at = if revision == 0 { self.revision } else { revision };
         let mut newest = BTreeMap::new();
         for record in self.records.iter().filter(|r| r.revision.0 <= at) {
             // etcd looks no further than a deletion at the revision, even if the key came back in it.
@@ -337,9 +317,7 @@ impl ReferenceModel {
         self.write(changes, put.key.clone(), Some((value, lease)));
         PutResponse {
             header: header(changes.now()),
-            prev_kv: previous
-                .filter(|_| put.prev_kv)
-                .map(|pair| EncodedKeyValue::from(&pair)),
+            prev_kv: previous.filter(|_| put.prev_kv).map(|pair| EncodedKeyValue::from(&pair)),
         }
     }
 
@@ -383,17 +361,10 @@ impl ReferenceModel {
             }
             None => {
                 self.live.remove(&key);
-                KeyValue {
-                    key,
-                    ..KeyValue::default()
-                }
+                KeyValue { key, ..KeyValue::default() }
             }
         };
-        self.records.push(ModelRecord {
-            revision: (main, sub),
-            tombstone,
-            pair,
-        });
+        self.records.push(ModelRecord { revision: (main, sub), tombstone, pair });
     }
 
     fn range_now(&self, current: i64, request: &RangeRequest) -> RangeResponse {
@@ -404,12 +375,8 @@ impl ReferenceModel {
         };
         let mut pairs = in_range(&live, &request.key, &request.range_end);
         let count = pairs.len() as i64;
-        let mut response = RangeResponse {
-            header: header(current),
-            kvs: Vec::new(),
-            more: false,
-            count,
-        };
+        let mut response =
+            RangeResponse { header: header(current), kvs: Vec::new(), more: false, count };
         if request.count_only {
             return response;
         }
@@ -498,15 +465,9 @@ impl ReferenceModel {
                 }
                 ResolvedOp::Txn(nested) => OpResponse::ResponseTxn(self.run(changes, nested)),
             };
-            responses.push(ResponseOp {
-                response: Some(response),
-            });
+            responses.push(ResponseOp { response: Some(response) });
         }
-        TxnResponse {
-            header: Some(ResponseHeader::default()),
-            succeeded: txn.succeeded,
-            responses,
-        }
+        TxnResponse { header: Some(ResponseHeader::default()), succeeded: txn.succeeded, responses }
     }
 }
 
@@ -525,21 +486,14 @@ enum ResolvedOp {
 
 fn resolve(before: &BTreeMap<Bytes, KeyValue>, txn: &TxnRequest) -> ResolvedTxn {
     let succeeded = txn.compare.iter().all(|compare| holds(before, compare));
-    let ops = if succeeded {
-        &txn.success
-    } else {
-        &txn.failure
-    };
+    let ops = if succeeded { &txn.success } else { &txn.failure };
     let resolved = |op: &RequestOp| match op.request.clone().expect("an operation is set") {
         OpRequest::RequestRange(range) => ResolvedOp::Range(range),
         OpRequest::RequestPut(put) => ResolvedOp::Put(put),
         OpRequest::RequestDeleteRange(delete) => ResolvedOp::Delete(delete),
         OpRequest::RequestTxn(nested) => ResolvedOp::Txn(resolve(before, &nested)),
     };
-    ResolvedTxn {
-        succeeded,
-        ops: ops.iter().map(resolved).collect(),
-    }
+    ResolvedTxn { succeeded, ops: ops.iter().map(resolved).collect() }
 }
 
 fn holds(before: &BTreeMap<Bytes, KeyValue>, compare: &Compare) -> bool {

@@ -39,10 +39,7 @@ pub struct StoreOptions {
 
 impl Default for StoreOptions {
     fn default() -> Self {
-        Self {
-            metadata_cache_bytes: 16 << 20,
-            counters: Arc::default(),
-        }
+        Self { metadata_cache_bytes: 16 << 20, counters: Arc::default() }
     }
 }
 
@@ -95,55 +92,34 @@ impl Shared {
 impl StoreState {
     /// The state of an empty store.
     pub fn new() -> Self {
-        Self {
-            revision: FIRST_REVISION,
-            compact_revision: NEVER_COMPACTED,
-            bytes_added: 0,
-        }
+        Self { revision: FIRST_REVISION, compact_revision: NEVER_COMPACTED, bytes_added: 0 }
     }
 
     pub fn encode(&self) -> Bytes {
-        let Self {
-            revision,
-            compact_revision,
-            bytes_added,
-        } = *self;
+        let Self { revision, compact_revision, bytes_added } = *self;
         encode_numbers(&[revision, compact_revision, bytes_added])
     }
 
     pub fn decode(stored: &[u8]) -> Result<Self, RecordError> {
         let [revision, compact_revision, bytes_added] = decode_numbers("state row", stored)?;
-        Ok(Self {
-            revision,
-            compact_revision,
-            bytes_added,
-        })
+        Ok(Self { revision, compact_revision, bytes_added })
     }
 }
 
 impl CollectedState {
     /// The state of a store that was never compacted.
     pub fn new() -> Self {
-        Self {
-            finished: NEVER_COMPACTED,
-            bytes_removed: 0,
-        }
+        Self { finished: NEVER_COMPACTED, bytes_removed: 0 }
     }
 
     pub fn encode(&self) -> Bytes {
-        let Self {
-            finished,
-            bytes_removed,
-        } = *self;
+        let Self { finished, bytes_removed } = *self;
         encode_numbers(&[finished, bytes_removed])
     }
 
     pub fn decode(stored: &[u8]) -> Result<Self, RecordError> {
         let [finished, bytes_removed] = decode_numbers("collector row", stored)?;
-        Ok(Self {
-            finished,
-            bytes_removed,
-        })
+        Ok(Self { finished, bytes_removed })
     }
 }
 
@@ -160,10 +136,7 @@ fn decode_numbers<const N: usize>(
     what: &'static str,
     stored: &[u8],
 ) -> Result<[i64; N], RecordError> {
-    let error = RecordError {
-        what,
-        bytes: stored.len(),
-    };
+    let error = RecordError { what, bytes: stored.len() };
     let Some((&FORMAT, mut rest)) = stored.split_first() else {
         return Err(error);
     };

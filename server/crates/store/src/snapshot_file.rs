@@ -53,12 +53,8 @@ pub(crate) fn write(
     std::fs::create_dir_all(directory).map_err(io("create", directory))?;
     let path = directory.join(FILE_NAME);
     let file = File::create(&path).map_err(io("create", &path))?;
-    let mut frames = FrameWriter {
-        out: BufWriter::new(file),
-        path: &path,
-        payload: Vec::new(),
-        unsynced: 0,
-    };
+    let mut frames =
+        FrameWriter { out: BufWriter::new(file), path: &path, payload: Vec::new(), unsynced: 0 };
     frames.write_all(MAGIC)?;
 
     let mut entries = Vec::new();
@@ -98,26 +94,17 @@ pub(crate) fn write(
     encode_varint(written_entries, payload);
     encode_varint(written_rows, payload);
     frames.close()?;
-    let file = frames
-        .out
-        .into_inner()
-        .map_err(|error| io("write", &path)(error.into_error()))?;
+    let file = frames.out.into_inner().map_err(|error| io("write", &path)(error.into_error()))?;
     file.sync_all().map_err(io("sync", &path))?;
     // The name must survive a crash as well as the bytes (etcd #22340).
-    File::open(directory)
-        .and_then(|directory| directory.sync_all())
-        .map_err(io("sync", directory))
+    File::open(directory).and_then(|directory| directory.sync_all()).map_err(io("sync", directory))
 }
 
 /// Reads the file of a directory.
 pub(crate) fn read(directory: &Path) -> Result<Rows, EngineError> {
     let path = directory.join(FILE_NAME);
     let file = File::open(&path).map_err(io("open", &path))?;
-    let mut reader = Reader {
-        file: BufReader::new(file),
-        path: &path,
-        offset: 0,
-    };
+    let mut reader = Reader { file: BufReader::new(file), path: &path, offset: 0 };
     let mut rows = Rows::default();
     let mut magic = [0; MAGIC.len()];
     reader.read_exact(&mut magic)?;
@@ -216,10 +203,7 @@ fn take_bytes(payload: &mut Bytes) -> Option<Bytes> {
 }
 
 fn io<'a>(verb: &'a str, path: &'a Path) -> impl FnOnce(std::io::Error) -> EngineError + 'a {
-    move |source| EngineError::Io {
-        context: format!("cannot {verb} {}", path.display()),
-        source,
-    }
+    move |source| EngineError::Io { context: format!("cannot {verb} {}", path.display()), source }
 }
 
 struct FrameWriter<'a> {
@@ -251,10 +235,7 @@ impl FrameWriter<'_> {
             return Ok(());
         }
         let payload = std::mem::take(&mut self.payload);
-        assert!(
-            payload.len() <= FRAME_BYTES_MAX,
-            "a frame holds a MiB and one record"
-        );
+        assert!(payload.len() <= FRAME_BYTES_MAX, "a frame holds a MiB and one record");
         self.write_all(&(payload.len() as u32).to_le_bytes())?;
         self.write_all(&crc32c::crc32c(&payload).to_le_bytes())?;
         self.write_all(&payload)?;

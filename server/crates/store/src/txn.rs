@@ -135,9 +135,9 @@ impl Applier {
                     self.tally.ranges += u64::from(reads);
                     Some(Response::ResponsePut(self.put(write, put)?))
                 }
-                Some(Request::RequestDeleteRange(delete)) => Some(Response::ResponseDeleteRange(
-                    self.delete_range(write, delete)?,
-                )),
+                Some(Request::RequestDeleteRange(delete)) => {
+                    Some(Response::ResponseDeleteRange(self.delete_range(write, delete)?))
+                }
                 Some(Request::RequestTxn(nested)) => {
                     Some(Response::ResponseTxn(self.run_txn(write, nested, path)?))
                 }
@@ -217,9 +217,7 @@ impl<V: View> CompareState for StateAt<'_, V> {
 
 /// The branch of the next transaction on the path.
 pub(crate) fn next_branch(path: &mut std::slice::Iter<'_, bool>) -> bool {
-    *path
-        .next()
-        .expect("the path was computed from the same transaction")
+    *path.next().expect("the path was computed from the same transaction")
 }
 
 fn holds(state: &mut impl CompareState, compare: &Compare) -> Result<bool, ScanError> {

@@ -59,9 +59,7 @@ pub fn range_stream(request: &RangeRequest) -> Result<(), StreamRefusal> {
         ));
     }
     if has_revision_filters(request) {
-        return Err(StreamRefusal::Unimplemented(
-            "RangeStream does not support revision filters",
-        ));
+        return Err(StreamRefusal::Unimplemented("RangeStream does not support revision filters"));
     }
     Ok(())
 }
@@ -139,11 +137,7 @@ fn ranges(request: &TxnRequest) -> impl Iterator<Item = Option<&RangeRequest>> {
 }
 
 fn txn_operations(request: &TxnRequest, max_ops: usize, depth_max: usize) -> Result<(), EtcdError> {
-    let ops = request
-        .compare
-        .len()
-        .max(request.success.len())
-        .max(request.failure.len());
+    let ops = request.compare.len().max(request.success.len()).max(request.failure.len());
     let (Some(left), Some(depth_left)) = (max_ops.checked_sub(ops), depth_max.checked_sub(1))
     else {
         return Err(EtcdError::TooManyOps);
@@ -250,10 +244,7 @@ impl Intervals {
                 break;
             }
             let other_start = other_start.clone();
-            let other_end = self
-                .0
-                .remove(&other_start)
-                .expect("the interval was just found");
+            let other_end = self.0.remove(&other_start).expect("the interval was just found");
             start = start.min(other_start);
             end = end.max(other_end);
         }
@@ -272,10 +263,7 @@ mod tests {
     use metastore_proto::etcdserverpb::Compare;
 
     fn put_op(key: &'static str) -> RequestOp {
-        op(Request::RequestPut(PutRequest {
-            key: key.into(),
-            ..PutRequest::default()
-        }))
+        op(Request::RequestPut(PutRequest { key: key.into(), ..PutRequest::default() }))
     }
 
     fn delete_op(key: &'static str, end: &'static str) -> RequestOp {
@@ -287,24 +275,15 @@ mod tests {
     }
 
     fn nested(success: Vec<RequestOp>, failure: Vec<RequestOp>) -> RequestOp {
-        op(Request::RequestTxn(TxnRequest {
-            compare: Vec::new(),
-            success,
-            failure,
-        }))
+        op(Request::RequestTxn(TxnRequest { compare: Vec::new(), success, failure }))
     }
 
     fn op(request: Request) -> RequestOp {
-        RequestOp {
-            request: Some(request),
-        }
+        RequestOp { request: Some(request) }
     }
 
     fn check(success: Vec<RequestOp>, expected: Result<(), EtcdError>) {
-        let request = TxnRequest {
-            success,
-            ..TxnRequest::default()
-        };
+        let request = TxnRequest { success, ..TxnRequest::default() };
         assert_eq!(txn(&request, 128), expected, "{request:?}");
     }
 
@@ -321,12 +300,7 @@ mod tests {
         // etcd's check takes the end for a string; what it lets pass we let pass.
         check(vec![delete_op("a", "\0"), put_op("b")], Ok(()));
         check(
-            vec![
-                delete_op("a", "c"),
-                delete_op("e", "g"),
-                delete_op("b", "f"),
-                put_op("d"),
-            ],
+            vec![delete_op("a", "c"), delete_op("e", "g"), delete_op("b", "f"), put_op("d")],
             duplicate,
         );
     }
@@ -335,42 +309,21 @@ mod tests {
     fn nested_branches_exclude_each_other_and_nothing_else() {
         let duplicate = Err(EtcdError::DuplicateKey);
         check(vec![nested(vec![put_op("a")], vec![put_op("a")])], Ok(()));
+        check(vec![put_op("a"), nested(vec![put_op("a")], vec![])], duplicate);
+        check(vec![put_op("a"), nested(vec![], vec![put_op("a")])], duplicate);
+        check(vec![delete_op("a", ""), nested(vec![put_op("a")], vec![])], duplicate);
+        check(vec![nested(vec![delete_op("a", "")], vec![]), put_op("a")], duplicate);
         check(
-            vec![put_op("a"), nested(vec![put_op("a")], vec![])],
-            duplicate,
-        );
-        check(
-            vec![put_op("a"), nested(vec![], vec![put_op("a")])],
-            duplicate,
-        );
-        check(
-            vec![delete_op("a", ""), nested(vec![put_op("a")], vec![])],
-            duplicate,
-        );
-        check(
-            vec![nested(vec![delete_op("a", "")], vec![]), put_op("a")],
-            duplicate,
-        );
-        check(
-            vec![
-                nested(vec![put_op("a")], vec![]),
-                nested(vec![], vec![put_op("a")]),
-            ],
+            vec![nested(vec![put_op("a")], vec![]), nested(vec![], vec![put_op("a")])],
             duplicate,
         );
         // A delete that comes after the put of a sibling is found by no rule of etcd's.
         check(
-            vec![
-                nested(vec![put_op("a")], vec![]),
-                nested(vec![delete_op("a", "")], vec![]),
-            ],
+            vec![nested(vec![put_op("a")], vec![]), nested(vec![delete_op("a", "")], vec![])],
             Ok(()),
         );
         check(
-            vec![
-                nested(vec![delete_op("a", "")], vec![]),
-                nested(vec![put_op("a")], vec![]),
-            ],
+            vec![nested(vec![delete_op("a", "")], vec![]), nested(vec![put_op("a")], vec![])],
             duplicate,
         );
     }
@@ -378,10 +331,7 @@ mod tests {
     #[test]
     fn the_checks_come_in_etcds_order() {
         let empty_compare = Compare::default();
-        let many = TxnRequest {
-            compare: vec![empty_compare.clone(); 3],
-            ..TxnRequest::default()
-        };
+        let many = TxnRequest { compare: vec![empty_compare.clone(); 3], ..TxnRequest::default() };
         assert_eq!(txn(&many, 2), Err(EtcdError::TooManyOps));
         assert_eq!(txn(&many, 3), Err(EtcdError::EmptyKey));
         let no_request = TxnRequest {
@@ -401,18 +351,12 @@ mod tests {
 
     #[test]
     fn single_requests_are_checked_as_in_etcd() {
-        let request = |key: &'static str| RangeRequest {
-            key: key.into(),
-            ..RangeRequest::default()
-        };
+        let request =
+            |key: &'static str| RangeRequest { key: key.into(), ..RangeRequest::default() };
         assert_eq!(range(&request("")), Err(EtcdError::EmptyKey));
         assert_eq!(range(&request("a")), Ok(()));
         for (sort_order, sort_target) in [(3, 0), (-1, 0), (0, 5)] {
-            let request = RangeRequest {
-                sort_order,
-                sort_target,
-                ..request("a")
-            };
+            let request = RangeRequest { sort_order, sort_target, ..request("a") };
             assert_eq!(range(&request), Err(EtcdError::InvalidSortOption));
         }
         let request = |value: &'static str, lease, ignore_value, ignore_lease| PutRequest {
@@ -424,14 +368,8 @@ mod tests {
             prev_kv: false,
         };
         assert_eq!(put(&request("v", 1, false, false)), Ok(()));
-        assert_eq!(
-            put(&request("v", 1, true, true)),
-            Err(EtcdError::ValueProvided)
-        );
-        assert_eq!(
-            put(&request("", 1, true, true)),
-            Err(EtcdError::LeaseProvided)
-        );
+        assert_eq!(put(&request("v", 1, true, true)), Err(EtcdError::ValueProvided));
+        assert_eq!(put(&request("", 1, true, true)), Err(EtcdError::LeaseProvided));
         assert_eq!(put(&request("", 0, true, true)), Ok(()));
     }
 
@@ -439,10 +377,7 @@ mod tests {
     fn an_empty_transaction_is_read_only_and_serializable() {
         assert!(is_read_only(&TxnRequest::default()));
         assert!(is_serializable(&TxnRequest::default()));
-        let outer = TxnRequest {
-            success: vec![nested(vec![], vec![])],
-            ..TxnRequest::default()
-        };
+        let outer = TxnRequest { success: vec![nested(vec![], vec![])], ..TxnRequest::default() };
         assert!(!is_read_only(&outer));
     }
 }

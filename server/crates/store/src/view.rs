@@ -242,18 +242,10 @@ pub(crate) fn count_live(
     revision: i64,
 ) -> Result<i64, ScanError> {
     let mut count = 0;
-    scan_live(
-        view,
-        range,
-        Direction::Forward,
-        revision,
-        NeededData::Existence,
-        0,
-        &mut |_| {
-            count += 1;
-            ControlFlow::Continue(())
-        },
-    )?;
+    scan_live(view, range, Direction::Forward, revision, NeededData::Existence, 0, &mut |_| {
+        count += 1;
+        ControlFlow::Continue(())
+    })?;
     Ok(count)
 }
 
@@ -262,15 +254,11 @@ pub(crate) fn rest_of(range: &KeyRange, direction: Direction, mut key: Vec<u8>) 
     match direction {
         Direction::Forward => {
             key.push(0);
-            KeyRange {
-                start: key.into(),
-                end: range.end.clone(),
-            }
+            KeyRange { start: key.into(), end: range.end.clone() }
         }
-        Direction::Backward => KeyRange {
-            start: range.start.clone(),
-            end: RangeEnd::Before(key.into()),
-        },
+        Direction::Backward => {
+            KeyRange { start: range.start.clone(), end: RangeEnd::Before(key.into()) }
+        }
     }
 }
 
@@ -285,13 +273,8 @@ fn parts(want: NeededData) -> RowParts {
 
 /// The state of a row's key at `revision`; `None`: the key is not live then.
 fn classify(key: &[u8], row: LatestRow, revision: i64, want: NeededData) -> Option<Slot> {
-    let pending = |pending| {
-        Some(Slot {
-            live: LiveKey::default(),
-            pending: Some(pending),
-            walked: 0,
-        })
-    };
+    let pending =
+        |pending| Some(Slot { live: LiveKey::default(), pending: Some(pending), walked: 0 });
     if row.revision.main > revision {
         return match row.previous.is_none() {
             true => None,
@@ -411,12 +394,7 @@ fn step(
         lease: fields.lease,
         key_value: match want {
             NeededData::Existence | NeededData::Metadata => EncodedKeyValue::default(),
-            NeededData::KeyOnlyPair => Fields {
-                value: &[],
-                lease: 0,
-                ..fields
-            }
-            .encode(),
+            NeededData::KeyOnlyPair => Fields { value: &[], lease: 0, ..fields }.encode(),
             NeededData::Pair => record.key_value,
         },
     };
@@ -484,21 +462,12 @@ mod tests {
         let engine = Arc::new(MemoryEngine::new());
         let (mut applier, _) = open(engine, StoreOptions::default()).unwrap();
         for _ in 1..REVISIONS {
-            let put = PutRequest {
-                key: "k".into(),
-                ..PutRequest::default()
-            };
-            let command = Command {
-                request: Some(Request::Put(put)),
-                ..Command::default()
-            };
+            let put = PutRequest { key: "k".into(), ..PutRequest::default() };
+            let command = Command { request: Some(Request::Put(put)), ..Command::default() };
             applier.execute(&command, 1).unwrap().unwrap();
         }
         applier.commit().unwrap();
-        let view = CountingView {
-            inner: &applier.overlay,
-            records: Cell::new(0),
-        };
+        let view = CountingView { inner: &applier.overlay, records: Cell::new(0) };
         let mut sum = 0;
         for revision in 2..=REVISIONS {
             view.records.set(0);

@@ -24,10 +24,7 @@ fn key(number: i64) -> String {
 }
 
 fn execute(applier: &mut Applier, request: Request) {
-    let command = Command {
-        request: Some(request),
-        ..Command::default()
-    };
+    let command = Command { request: Some(request), ..Command::default() };
     let result = applier.execute(&command, 1).expect("the engine works");
     result.expect("the command is possible");
 }
@@ -50,16 +47,12 @@ fn write(applier: &mut Applier) {
                 ..DeleteRangeRequest::default()
             })),
         };
-        let txn = TxnRequest {
-            success: vec![delete, put_op(number + LIVE)],
-            ..TxnRequest::default()
-        };
+        let txn =
+            TxnRequest { success: vec![delete, put_op(number + LIVE)], ..TxnRequest::default() };
         execute(applier, Request::Txn(txn));
         if number % 100 == 99 {
-            let compaction = CompactionRequest {
-                revision: applier.revision() - 20,
-                physical: false,
-            };
+            let compaction =
+                CompactionRequest { revision: applier.revision() - 20, physical: false };
             execute(applier, Request::Compaction(compaction));
         }
         if number % 3 == 0 {
@@ -72,11 +65,7 @@ fn write(applier: &mut Applier) {
 fn read(reader: &Reader, round: i64) {
     let limit = [0, 1, 100][(round % 3) as usize];
     let named = round % 2 == 1;
-    let revision = if named {
-        (reader.revision() - round % 30).max(2)
-    } else {
-        0
-    };
+    let revision = if named { (reader.revision() - round % 30).max(2) } else { 0 };
     let request = RangeRequest {
         key: "key-".into(),
         range_end: "key.".into(),
@@ -105,10 +94,7 @@ fn read(reader: &Reader, round: i64) {
 fn readers_see_one_revision_while_everything_moves() {
     let engine = Arc::new(MemoryEngine::new());
     let (mut applier, reader) = open(engine, StoreOptions::default()).expect("it is empty");
-    let all = TxnRequest {
-        success: (0..LIVE).map(put_op).collect(),
-        ..TxnRequest::default()
-    };
+    let all = TxnRequest { success: (0..LIVE).map(put_op).collect(), ..TxnRequest::default() };
     execute(&mut applier, Request::Txn(all));
     applier.commit().expect("the engine works");
     let done = AtomicBool::new(false);
@@ -129,9 +115,7 @@ fn readers_see_one_revision_while_everything_moves() {
         let (collector, collector_done) = (reader.clone(), &done);
         scope.spawn(move || {
             while !collector_done.load(Ordering::Acquire) {
-                collector
-                    .collect_garbage_step(50)
-                    .expect("the engine works");
+                collector.collect_garbage_step(50).expect("the engine works");
                 std::thread::yield_now();
             }
         });

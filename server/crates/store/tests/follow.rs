@@ -19,10 +19,7 @@ fn empty() -> (Applier, Reader) {
 
 /// The changes of a commit, as a follower learns them from a watch of all keys and from questions about leases.
 fn told(committed: &Committed) -> Followed {
-    let events = committed
-        .events
-        .iter()
-        .flat_map(|revision| &revision.events);
+    let events = committed.events.iter().flat_map(|revision| &revision.events);
     let mut followed = Followed {
         events: events
             .map(|event| Event {
@@ -83,48 +80,20 @@ fn a_gap_and_a_change_that_does_not_fit_are_refused_and_change_nothing() {
     let (mut source, _) = empty();
     let (mut copy, copy_reader) = empty();
     let mut changes = ["a", "a", "b"].map(|key| {
-        let put = PutRequest {
-            key: key.into(),
-            ..PutRequest::default()
-        };
-        let command = Command {
-            request: Some(Request::Put(put)),
-            ..Command::default()
-        };
-        source
-            .execute(&command, 1)
-            .expect("memory does not fail")
-            .expect("a plain put");
+        let put = PutRequest { key: key.into(), ..PutRequest::default() };
+        let command = Command { request: Some(Request::Put(put)), ..Command::default() };
+        source.execute(&command, 1).expect("memory does not fail").expect("a plain put");
         told(&source.commit().expect("memory does not fail"))
     });
-    let gap = FollowError::Gap {
-        present: 1,
-        found: 3,
-    };
-    assert_eq!(
-        copy.follow(&changes[1]).expect("memory does not fail"),
-        Err(gap)
-    );
-    copy.follow(&changes[0])
-        .expect("memory does not fail")
-        .expect("the first one fits");
+    let gap = FollowError::Gap { present: 1, found: 3 };
+    assert_eq!(copy.follow(&changes[1]).expect("memory does not fail"), Err(gap));
+    copy.follow(&changes[0]).expect("memory does not fail").expect("the first one fits");
     // The second change of `a` cannot be that of a key that was never there.
-    let stranger = changes[1].events[0]
-        .kv
-        .take()
-        .expect("a put")
-        .decode()
-        .expect("a pair");
-    let stranger = metastore_proto::KeyValue {
-        key: "other".into(),
-        ..stranger
-    };
+    let stranger = changes[1].events[0].kv.take().expect("a put").decode().expect("a pair");
+    let stranger = metastore_proto::KeyValue { key: "other".into(), ..stranger };
     changes[1].events[0].kv = Some((&stranger).into());
     let refused = copy.follow(&changes[1]).expect("memory does not fail");
-    assert!(
-        matches!(refused, Err(FollowError::Differs { revision: 3, .. })),
-        "{refused:?}"
-    );
+    assert!(matches!(refused, Err(FollowError::Differs { revision: 3, .. })), "{refused:?}");
     copy.commit().expect("memory does not fail");
     assert_eq!(copy_reader.revision(), 2);
 }

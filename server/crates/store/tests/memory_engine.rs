@@ -21,37 +21,23 @@ fn store(engine: MemoryEngine) -> (Arc<MemoryEngine>, Applier, Reader) {
 }
 
 fn execute(applier: &mut Applier, request: Request) {
-    let command = Command {
-        request: Some(request),
-        ..Command::default()
-    };
+    let command = Command { request: Some(request), ..Command::default() };
     let result = applier.execute(&command, 1).expect("the engine works");
     result.expect("the command is possible");
 }
 
 fn put(applier: &mut Applier, key: String, value: &'static str) {
-    let request = PutRequest {
-        key: key.into(),
-        value: value.into(),
-        ..PutRequest::default()
-    };
+    let request = PutRequest { key: key.into(), value: value.into(), ..PutRequest::default() };
     execute(applier, Request::Put(request));
 }
 
 fn compact(applier: &mut Applier, revision: i64) {
-    let request = CompactionRequest {
-        revision,
-        physical: false,
-    };
+    let request = CompactionRequest { revision, physical: false };
     execute(applier, Request::Compaction(request));
 }
 
 fn everything() -> RangeRequest {
-    RangeRequest {
-        key: b"\0"[..].into(),
-        range_end: b"\0"[..].into(),
-        ..RangeRequest::default()
-    }
+    RangeRequest { key: b"\0"[..].into(), range_end: b"\0"[..].into(), ..RangeRequest::default() }
 }
 
 /// A store with a few thousand records in `directory`.
@@ -78,10 +64,7 @@ fn a_checkpoint_brings_back_the_same_store() {
     let (_, mut applier, after) = store(engine);
     assert_eq!(after.revision(), 3001);
     assert_eq!(after.hash().expect("hash"), before.hash().expect("hash"));
-    assert_eq!(
-        after.hash_kv(1500).expect("hash"),
-        before.hash_kv(1500).expect("hash")
-    );
+    assert_eq!(after.hash_kv(1500).expect("hash"), before.hash_kv(1500).expect("hash"));
     assert_eq!(
         after.range(&everything()).expect("range"),
         before.range(&everything()).expect("range")
@@ -106,11 +89,8 @@ fn a_checkpoint_is_one_moment_although_records_are_written_and_deleted_meanwhile
         let path = directory.path().join(format!("{round}"));
         let (revision, hash) = (reader.revision(), reader.hash_kv(0).expect("hash"));
         std::thread::scope(|scope| {
-            let written = scope.spawn(|| {
-                engine
-                    .checkpoint(&path, Table::Meta, b"")
-                    .expect("the disk works")
-            });
+            let written =
+                scope.spawn(|| engine.checkpoint(&path, Table::Meta, b"").expect("the disk works"));
             compact(&mut applier, revision - 50);
             put(&mut applier, "later".to_string(), "value");
             applier.commit().expect("the engine works");
@@ -194,19 +174,11 @@ fn views_see_one_moment_while_records_come_and_are_collected() {
                 later = records_of(second);
                 Ok(())
             })?;
-            assert_eq!(
-                records_of(first),
-                before,
-                "the end of a newer view changes nothing"
-            );
+            assert_eq!(records_of(first), before, "the end of a newer view changes nothing");
             Ok(())
         })
         .expect("the engine works");
-    assert_eq!(
-        later.len(),
-        3,
-        "two keys that live and the new one: {later:?}"
-    );
+    assert_eq!(later.len(), 3, "two keys that live and the new one: {later:?}");
     assert!(
         size(&reader) < full_size,
         "what was collected is given back when the last view that saw it ends"

@@ -96,10 +96,7 @@ unsafe impl<A: GlobalAlloc> GlobalAlloc for SamplingAllocator<A> {
 
 /// Takes samples from now on, for as long as the process lives.
 pub fn start() {
-    SAMPLES
-        .lock()
-        .expect("nothing panics while it holds the samples")
-        .get_or_insert_default();
+    SAMPLES.lock().expect("nothing panics while it holds the samples").get_or_insert_default();
     IS_ON.store(true, Ordering::Relaxed);
 }
 
@@ -131,10 +128,7 @@ struct Weight {
 fn weight(bytes: u64) -> Weight {
     let size = bytes.max(1) as f64;
     let chance = 1.0 - (-size / SAMPLE_BYTES as f64).exp();
-    Weight {
-        count: 1.0 / chance,
-        bytes: size / chance,
-    }
+    Weight { count: 1.0 / chance, bytes: size / chance }
 }
 
 impl Weight {
@@ -254,9 +248,8 @@ impl Samples {
         total.live.add(1.0, weight(size));
         self.live.insert(address, (size, number));
         // A full count stays full.
-        let _ = slot(address).fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| {
-            count.checked_add(1)
-        });
+        let _ = slot(address)
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| count.checked_add(1));
     }
 
     fn give_back(&mut self, address: usize) {
@@ -290,10 +283,8 @@ pub fn heap_profile(view: View) -> Option<Vec<u8>> {
         with_samples(|samples| (samples.numbers.clone(), samples.totals.clone()))?;
     let mut tables = Tables::default();
     tables.text("");
-    let mut kind = |kind, unit| messages::ValueType {
-        kind: tables.text(kind),
-        unit: tables.text(unit),
-    };
+    let mut kind =
+        |kind, unit| messages::ValueType { kind: tables.text(kind), unit: tables.text(unit) };
     let sample_types = vec![
         kind("alloc_objects", "count"),
         kind("alloc_space", "bytes"),
@@ -310,15 +301,10 @@ pub fn heap_profile(view: View) -> Option<Vec<u8>> {
         .filter(|(_, total)| total.taken.count > 0.0)
         .map(|(frames, total)| messages::Sample {
             locations: locations(&mut tables, frames),
-            values: [
-                total.taken.count,
-                total.taken.bytes,
-                total.live.count,
-                total.live.bytes,
-            ]
-            // Rounding may leave a little less than nothing.
-            .map(|value| value.round().max(0.0) as i64)
-            .to_vec(),
+            values: [total.taken.count, total.taken.bytes, total.live.count, total.live.bytes]
+                // Rounding may leave a little less than nothing.
+                .map(|value| value.round().max(0.0) as i64)
+                .to_vec(),
             labels: Vec::new(),
         })
         .collect();
@@ -344,26 +330,13 @@ fn locations(tables: &mut Tables, frames: &[usize]) -> Vec<u64> {
         // The address is where the call returns to; the call itself is before it.
         let call = address.saturating_sub(1) as *mut c_void;
         backtrace::resolve(call, |symbol| {
-            let name = symbol
-                .name()
-                .map_or_else(String::new, |name| name.to_string());
-            let system_name = symbol
-                .name()
-                .and_then(|name| name.as_str().map(str::to_owned))
-                .unwrap_or_default();
-            is_inside &= [
-                "heap_profile",
-                "backtrace::",
-                "GlobalAlloc",
-                "__rust_",
-                "__rustc",
-            ]
-            .iter()
-            .any(|inside| name.contains(inside));
-            let file = symbol
-                .filename()
-                .map(|path| path.display().to_string())
-                .unwrap_or_default();
+            let name = symbol.name().map_or_else(String::new, |name| name.to_string());
+            let system_name =
+                symbol.name().and_then(|name| name.as_str().map(str::to_owned)).unwrap_or_default();
+            is_inside &= ["heap_profile", "backtrace::", "GlobalAlloc", "__rust_", "__rustc"]
+                .iter()
+                .any(|inside| name.contains(inside));
+            let file = symbol.filename().map(|path| path.display().to_string()).unwrap_or_default();
             let function = tables.function(&name, &system_name, &file);
             lines.push((function, symbol.lineno().map_or(0, i64::from)));
         });
@@ -407,19 +380,14 @@ mod tests {
             assert_eq!(live(), 1);
             let profile = heap_profile(View::Live).expect("it was started");
             let text = String::from_utf8_lossy(&profile).into_owned();
-            for expected in [
-                "inuse_space",
-                "alloc_objects",
-                "what_is_taken_is_seen_until_it_is_given_back",
-            ] {
+            for expected in
+                ["inuse_space", "alloc_objects", "what_is_taken_is_seen_until_it_is_given_back"]
+            {
                 assert!(text.contains(expected), "no {expected} in {text}");
             }
             let moved = allocator.realloc(address, layout, 1 << 20);
             assert_eq!(live(), 0);
-            allocator.dealloc(
-                moved,
-                Layout::from_size_align(1 << 20, 8).expect("a layout"),
-            );
+            allocator.dealloc(moved, Layout::from_size_align(1 << 20, 8).expect("a layout"));
         }
         let totals =
             with_samples(|samples| samples.totals.clone()).expect("the samples are not in use");

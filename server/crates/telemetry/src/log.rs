@@ -162,9 +162,7 @@ pub fn init(options: &LogOptions) -> Result<(), std::io::Error> {
     let sink = Arc::new(Sink::open(options)?);
     if SINK.set(Arc::clone(&sink)).is_ok() {
         // Fails only if a test has set a subscriber before: then events go there.
-        let _ = tracing_subscriber::registry()
-            .with(ZapLayer { sink })
-            .try_init();
+        let _ = tracing_subscriber::registry().with(ZapLayer { sink }).try_init();
     }
     Ok(())
 }
@@ -197,9 +195,7 @@ pub fn write_stderr(text: &str) {
 /// Writes text to the standard output. Ignores errors, as of a closed pipe.
 pub fn write_stdout(text: &str) {
     let mut stdout = std::io::stdout().lock();
-    let _ = stdout
-        .write_all(text.as_bytes())
-        .and_then(|()| stdout.flush());
+    let _ = stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush());
 }
 
 enum Output {
@@ -232,25 +228,14 @@ impl Sink {
                 }
             })
             .collect::<Result<_, _>>()?;
-        Ok(Self {
-            threshold: options.threshold,
-            format: options.format,
-            outputs,
-        })
+        Ok(Self { threshold: options.threshold, format: options.format, outputs })
     }
 
     fn write(&self, level: Level, caller: &str, message: &str, fields: &[(&str, Value)]) {
         if !self.threshold.allows(level) {
             return;
         }
-        let line = format_line(
-            self.format,
-            SystemTime::now(),
-            level,
-            caller,
-            message,
-            fields,
-        );
+        let line = format_line(self.format, SystemTime::now(), level, caller, message, fields);
         for output in &self.outputs {
             // One write for the whole line keeps the lines of threads apart, also in files that two
             // processes share.
@@ -272,11 +257,7 @@ impl Sink {
 fn open_file(path: &Path, rotation: Option<&RotationOptions>) -> Result<Output, std::io::Error> {
     match rotation {
         Some(options) => RotatingFile::open(path, options.clone()).map(Output::Rotating),
-        None => OpenOptions::new()
-            .create(true)
-            .append(true)
-            .open(path)
-            .map(Output::File),
+        None => OpenOptions::new().create(true).append(true).open(path).map(Output::File),
     }
 }
 
@@ -341,9 +322,7 @@ fn push_json(line: &mut String, value: &Value) {
 fn short_caller(caller: &str) -> &str {
     let mut slashes = caller.rmatch_indices('/');
     slashes.next();
-    slashes
-        .next()
-        .map_or(caller, |(slash, _)| &caller[slash + 1..])
+    slashes.next().map_or(caller, |(slash, _)| &caller[slash + 1..])
 }
 
 /// Our own crates; the names of the others differ.
@@ -362,11 +341,7 @@ impl ZapLayer {
             tracing::Level::INFO => Level::Info,
             tracing::Level::DEBUG | tracing::Level::TRACE => Level::Debug,
         };
-        if metadata.target().starts_with(OWN_TARGETS) {
-            level
-        } else {
-            level.min(Level::Warn)
-        }
+        if metadata.target().starts_with(OWN_TARGETS) { level } else { level.min(Level::Warn) }
     }
 
     fn wants(&self, metadata: &Metadata<'_>) -> bool {
@@ -412,12 +387,7 @@ impl<S: Subscriber> Layer<S> for ZapLayer {
             metadata.file().unwrap_or(metadata.target()),
             metadata.line().unwrap_or(0)
         );
-        self.sink.write(
-            Self::level(metadata),
-            &caller,
-            &fields.message,
-            &fields.fields,
-        );
+        self.sink.write(Self::level(metadata), &caller, &fields.message, &fields.fields);
     }
 }
 
@@ -532,26 +502,14 @@ mod tests {
             rotation: None,
         };
         let sink = Arc::new(Sink::open(&options).expect("the file can be opened"));
-        let layer = ZapLayer {
-            sink: Arc::clone(&sink),
-        };
+        let layer = ZapLayer { sink: Arc::clone(&sink) };
         tracing::subscriber::with_default(tracing_subscriber::registry().with(layer), || {
-            tracing::info!(
-                "member-id" = "8e9e05c52164694d",
-                count = 3_u64,
-                ok = true,
-                "a line"
-            );
+            tracing::info!("member-id" = "8e9e05c52164694d", count = 3_u64, ok = true, "a line");
             tracing::debug!("not written");
             tracing::error!(target: "other_crate", "capped");
             tracing::info!(target: "other_crate", "not written");
         });
-        sink.write(
-            Level::Error,
-            here!(),
-            "by hand",
-            &[("any-name", Value::from(1.5))],
-        );
+        sink.write(Level::Error, here!(), "by hand", &[("any-name", Value::from(1.5))]);
         let text = std::fs::read_to_string(&path).expect("the log exists");
         let lines: Vec<Value> = text
             .lines()
@@ -562,10 +520,7 @@ mod tests {
         assert_eq!(lines[0]["member-id"], "8e9e05c52164694d");
         assert_eq!(lines[0]["count"], 3);
         assert_eq!(lines[0]["ok"], true);
-        assert_eq!(
-            lines[1]["level"], "warn",
-            "events of other crates are capped"
-        );
+        assert_eq!(lines[1]["level"], "warn", "events of other crates are capped");
         assert_eq!(lines[2]["level"], "error");
         assert_eq!(lines[2]["any-name"], 1.5);
     }

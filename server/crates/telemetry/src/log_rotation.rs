@@ -99,11 +99,7 @@ impl RotatingFile {
         }
         let rotating = Self {
             current: Mutex::new(Current::open(path)?),
-            files: Arc::new(LogFiles {
-                path: path.to_owned(),
-                options,
-                cleaning: Mutex::new(()),
-            }),
+            files: Arc::new(LogFiles { path: path.to_owned(), options, cleaning: Mutex::new(()) }),
         };
         rotating.files.start_clean_up();
         Ok(rotating)
@@ -145,8 +141,7 @@ impl LogFiles {
     fn backup_path(&self, now: SystemTime) -> PathBuf {
         let (stem, extension) = self.name_parts();
         let time = timestamp(now)[..TIME_LENGTH].replace(':', "-");
-        self.path
-            .with_file_name(format!("{stem}-{time}{extension}"))
+        self.path.with_file_name(format!("{stem}-{time}{extension}"))
     }
 
     /// Newest first.
@@ -182,9 +177,8 @@ impl LogFiles {
         }
         let files = Arc::clone(self);
         // Without a thread the files stay until the next time.
-        let _ = thread::Builder::new()
-            .name("log-clean-up".to_owned())
-            .spawn(move || files.clean_up());
+        let _ =
+            thread::Builder::new().name("log-clean-up".to_owned()).spawn(move || files.clean_up());
     }
 
     /// Removes and compresses old log files. A failure is tried again with the next file: a full
@@ -250,20 +244,14 @@ mod tests {
         let backups = file.files.backups();
         assert_eq!(backups.len(), 2, "{backups:?}");
         assert!(
-            backups
-                .iter()
-                .all(|path| path.to_string_lossy().ends_with(".log.gz")),
+            backups.iter().all(|path| path.to_string_lossy().ends_with(".log.gz")),
             "{backups:?}"
         );
         let current = fs::metadata(&path).expect("it is there").len();
         assert_eq!(current, line.len() as u64);
         drop(file);
         let again = RotatingFile::open(&path, RotationOptions::default()).expect("as before");
-        assert_eq!(
-            again.current.lock().bytes,
-            current,
-            "it goes on in the file"
-        );
+        assert_eq!(again.current.lock().bytes, current, "it goes on in the file");
     }
 
     #[test]

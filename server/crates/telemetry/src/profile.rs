@@ -158,12 +158,7 @@ impl Tables {
         let next = self.function_list.len() as u64 + 1;
         let id = *self.functions.entry((system_name, file)).or_insert(next);
         if id == next {
-            self.function_list.push(messages::Function {
-                id,
-                name,
-                system_name,
-                file,
-            });
+            self.function_list.push(messages::Function { id, name, system_name, file });
         }
         id
     }
@@ -215,14 +210,10 @@ fn encode(report: &Report, duration: Duration) -> Vec<u8> {
     let mut tables = Tables::default();
     // The first text has to be the empty one.
     tables.text("");
-    let count_type = messages::ValueType {
-        kind: tables.text("samples"),
-        unit: tables.text("count"),
-    };
-    let time_type = messages::ValueType {
-        kind: tables.text("cpu"),
-        unit: tables.text("nanoseconds"),
-    };
+    let count_type =
+        messages::ValueType { kind: tables.text("samples"), unit: tables.text("count") };
+    let time_type =
+        messages::ValueType { kind: tables.text("cpu"), unit: tables.text("nanoseconds") };
     let thread = tables.text("thread");
     let period = 1_000_000_000 / i64::from(FREQUENCY_HZ);
     let samples = report
@@ -231,11 +222,7 @@ fn encode(report: &Report, duration: Duration) -> Vec<u8> {
         .map(|(frames, count)| {
             let count = i64::try_from(*count).unwrap_or(i64::MAX);
             messages::Sample {
-                locations: frames
-                    .frames
-                    .iter()
-                    .map(|symbols| tables.symbols(symbols))
-                    .collect(),
+                locations: frames.frames.iter().map(|symbols| tables.symbols(symbols)).collect(),
                 values: vec![count, count.saturating_mul(period)],
                 labels: vec![messages::Label {
                     key: thread,

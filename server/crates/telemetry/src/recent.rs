@@ -35,11 +35,7 @@ impl Latencies {
 
     /// Returns the durations since the last call.
     pub fn take(&self) -> Distribution {
-        Distribution(
-            self.0
-                .each_ref()
-                .map(|count| count.swap(0, Ordering::Relaxed)),
-        )
+        Distribution(self.0.each_ref().map(|count| count.swap(0, Ordering::Relaxed)))
     }
 }
 
@@ -90,10 +86,7 @@ static EVENTS: Mutex<VecDeque<Event>> = Mutex::new(VecDeque::new());
 
 /// Returns the seconds since 1970.
 pub fn now() -> f64 {
-    SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default()
-        .as_secs_f64()
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64()
 }
 
 /// Keeps an event. Call it where the same event is logged.
@@ -102,21 +95,13 @@ pub fn event(level: Level, text: String) {
     if events.len() == EVENTS_MAX {
         events.pop_front();
     }
-    events.push_back(Event {
-        time: now(),
-        level: level.as_str(),
-        text,
-    });
+    events.push_back(Event { time: now(), level: level.as_str(), text });
 }
 
 /// Returns the events after this time.
 pub fn events_since(time: f64) -> Vec<Event> {
     let events = EVENTS.lock();
-    events
-        .iter()
-        .filter(|event| event.time > time)
-        .cloned()
-        .collect()
+    events.iter().filter(|event| event.time > time).cloned().collect()
 }
 
 #[cfg(test)]

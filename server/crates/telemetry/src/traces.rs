@@ -122,11 +122,8 @@ impl CallSpan {
         let state = STATE.get()?;
         let parent = state.propagator.extract(&Headers(headers));
         let name = path.trim_start_matches('/');
-        let builder = state
-            .tracer
-            .span_builder(name)
-            .with_kind(SpanKind::Server)
-            .with_attributes([
+        let builder =
+            state.tracer.span_builder(name).with_kind(SpanKind::Server).with_attributes([
                 KeyValue::new("rpc.method", name),
                 KeyValue::new("rpc.system.name", "grpc"),
             ]);
@@ -142,10 +139,7 @@ impl CallSpan {
     /// Ends the span.
     pub fn end(&self, code: Code) {
         let span = self.0.span();
-        span.set_attribute(KeyValue::new(
-            "rpc.response.status_code",
-            canonical_name(code),
-        ));
+        span.set_attribute(KeyValue::new("rpc.response.status_code", canonical_name(code)));
         // All other codes are the client's fault.
         if matches!(
             code,
@@ -171,10 +165,7 @@ pub async fn in_span<F: Future>(
     let Some(state) = is_on().then(|| STATE.get()).flatten() else {
         return future.await;
     };
-    let builder = state
-        .tracer
-        .span_builder(name)
-        .with_attributes(attributes());
+    let builder = state.tracer.span_builder(name).with_attributes(attributes());
     let span = state.tracer.build(builder);
     if !span.is_recording() {
         return future.await;

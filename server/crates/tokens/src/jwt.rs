@@ -52,10 +52,7 @@ const METHODS: [(&str, Method); 13] = {
 #[derive(Clone, Copy)]
 enum Method {
     /// One side signs, and everyone with the public key can check.
-    Pair {
-        scheme: SignatureScheme,
-        key: AlgorithmIdentifier,
-    },
+    Pair { scheme: SignatureScheme, key: AlgorithmIdentifier },
     /// Both sides have the same secret.
     Secret(hmac::Algorithm),
 }
@@ -127,16 +124,12 @@ impl Keys {
         }
         let private = private.map(|file| signing_key(&file)).transpose();
         let private = private.map_err(|error| wrong("priv-key", &error))?;
-        let own = private
-            .as_ref()
-            .and_then(|key| PublicKey::from_der(key.public_key()?.as_ref()).ok());
+        let own =
+            private.as_ref().and_then(|key| PublicKey::from_der(key.public_key()?.as_ref()).ok());
         let given = public.map(|file| PublicKey::from_pem(&file)).transpose();
         let given = given.map_err(|error| wrong("pub-key", &error))?;
         for (name, key) in [("priv-key", &own), ("pub-key", &given)] {
-            if key
-                .as_ref()
-                .is_some_and(|key| key.algorithm != kind.as_ref())
-            {
+            if key.as_ref().is_some_and(|key| key.algorithm != kind.as_ref()) {
                 return Err(wrong(name, "the sign-method needs another kind of key"));
             }
         }
@@ -149,34 +142,20 @@ impl Keys {
             }
             (Some(key), _) | (None, Some(key)) => key,
             (None, None) => {
-                return Err(missing_key(
-                    "give priv-key, or pub-key to only check tokens",
-                ));
+                return Err(missing_key("give priv-key, or pub-key to only check tokens"));
             }
         };
-        if private
-            .as_ref()
-            .is_some_and(|key| key.choose_scheme(&[scheme]).is_none())
-        {
-            return Err(wrong(
-                "priv-key",
-                "the key is too short for the sign-method",
-            ));
+        if private.as_ref().is_some_and(|key| key.choose_scheme(&[scheme]).is_none()) {
+            return Err(wrong("priv-key", "the key is too short for the sign-method"));
         }
-        Ok(Self::Pair {
-            scheme,
-            private,
-            public,
-        })
+        Ok(Self::Pair { scheme, private, public })
     }
 
     /// The signature of a text; nothing with a public key only.
     fn sign(&self, text: &str) -> Option<Vec<u8>> {
         match self {
             Self::Secret(key) => Some(hmac::sign(key, text.as_bytes()).as_ref().to_vec()),
-            Self::Pair {
-                scheme, private, ..
-            } => {
+            Self::Pair { scheme, private, .. } => {
                 let signer = private.as_ref()?.choose_scheme(&[*scheme])?;
                 let signature = signer
                     .sign(text.as_bytes())
@@ -218,11 +197,8 @@ impl JwtProvider {
                 .map_err(|_| TokenOptionsError::invalid(format!("ttl {ttl:?} is no duration")))?,
             None => DEFAULT_TTL,
         };
-        let unknown: Vec<&str> = options
-            .keys()
-            .copied()
-            .filter(|name| !KNOWN_OPTIONS.contains(name))
-            .collect();
+        let unknown: Vec<&str> =
+            options.keys().copied().filter(|name| !KNOWN_OPTIONS.contains(name)).collect();
         if !unknown.is_empty() {
             tracing::warn!(keys = ?unknown, "unknown JWT options");
         }
@@ -232,18 +208,12 @@ impl JwtProvider {
             let detail = format!("sign-method is one of {known}, not {name:?}");
             return Err(TokenOptionsError::invalid(detail));
         };
-        Ok(Self {
-            method: name,
-            keys: Keys::read(*method, options)?,
-            ttl,
-        })
+        Ok(Self { method: name, keys: Keys::read(*method, options)?, ttl })
     }
 
     /// A token for a user as of an auth revision. `None`: this member has the public key only.
     pub fn sign(&self, username: &str, revision: u64) -> Option<String> {
-        let since_epoch = SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .unwrap_or_default();
+        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         self.sign_claims(&json!({
             "username": username,
             "revision": revision,
@@ -289,10 +259,7 @@ impl JwtProvider {
         }
         let claims: Claims =
             serde_json::from_slice(&decode(claims)?).map_err(|error| error.to_string())?;
-        let now = SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .unwrap_or_default()
-            .as_secs_f64();
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64();
         // A token is over in the second that it names, as with Go's library.
         if claims.exp.is_some_and(|end| now >= end) {
             return Err("it has expired".to_owned());
@@ -306,11 +273,7 @@ impl JwtProvider {
 
 /// Name of a token in the log: the beginning of its hash.
 pub fn fingerprint(token: &[u8]) -> String {
-    Sha256::digest(token)
-        .iter()
-        .take(6)
-        .map(|byte| format!("{byte:02x}"))
-        .collect()
+    Sha256::digest(token).iter().take(6).map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]
@@ -355,16 +318,10 @@ mod tests {
         );
         let p256 = p256::SecretKey::generate();
         let public = p256.public_key().to_public_key_pem(ending).unwrap();
-        write_keys(
-            folder,
-            &format!("{name}-p256"),
-            &p256.to_sec1_pem(ending).unwrap(),
-            &public,
-        );
-        for (kind, algorithm) in [
-            ("p384", &rcgen::PKCS_ECDSA_P384_SHA384),
-            ("ed", &rcgen::PKCS_ED25519),
-        ] {
+        write_keys(folder, &format!("{name}-p256"), &p256.to_sec1_pem(ending).unwrap(), &public);
+        for (kind, algorithm) in
+            [("p384", &rcgen::PKCS_ECDSA_P384_SHA384), ("ed", &rcgen::PKCS_ED25519)]
+        {
             let key = rcgen::KeyPair::generate_for(algorithm).unwrap();
             write_keys(
                 folder,
@@ -375,12 +332,7 @@ mod tests {
         }
         let p521 = p521::SecretKey::generate();
         let public = p521.public_key().to_public_key_pem(ending).unwrap();
-        write_keys(
-            folder,
-            &format!("{name}-p521"),
-            &p521.to_sec1_pem(ending).unwrap(),
-            &public,
-        );
+        write_keys(folder, &format!("{name}-p521"), &p521.to_sec1_pem(ending).unwrap(), &public);
         write_keys(folder, &format!("{name}-secret"), name, "");
     }
 
@@ -420,10 +372,7 @@ mod tests {
             let public = file(&format!("own-{kind}.pub"));
             let own = provider(&[("sign-method", method), ("priv-key", &private)]).unwrap();
             let token = own.sign("alice", 7).unwrap();
-            let alice = Identity {
-                username: "alice".into(),
-                revision: 7,
-            };
+            let alice = Identity { username: "alice".into(), revision: 7 };
             assert_eq!(own.verify(&token), Some(alice.clone()), "{method}");
             let cut = &token[..token.len() - 8];
             assert_eq!(own.verify(cut), None, "{method}");
@@ -437,17 +386,9 @@ mod tests {
             let reader = provider(&[("sign-method", method), ("pub-key", &public)]).unwrap();
             assert_eq!(reader.verify(&token), Some(alice.clone()), "{method}");
             assert_eq!(reader.sign("alice", 7), None, "{method}");
-            let both = [
-                ("sign-method", method),
-                ("priv-key", &private),
-                ("pub-key", &public),
-            ];
+            let both = [("sign-method", method), ("priv-key", &private), ("pub-key", &public)];
             assert!(provider(&both).is_ok(), "{method}");
-            let wrong = [
-                ("sign-method", method),
-                ("priv-key", &foreign),
-                ("pub-key", &public),
-            ];
+            let wrong = [("sign-method", method), ("priv-key", &foreign), ("pub-key", &public)];
             assert_eq!(
                 provider(&wrong).err().as_deref(),
                 Some("--auth-token: auth: public and private keys don't match"),
@@ -459,10 +400,7 @@ mod tests {
         assert!(provider(&[("sign-method", "ES256"), ("priv-key", &key)]).is_err());
         for method in ["RS256", "ES256", "EdDSA", "HS256"] {
             let error = provider(&[("sign-method", method)]).err().unwrap();
-            assert!(
-                error.starts_with("--auth-token: auth: missing key data"),
-                "{error}"
-            );
+            assert!(error.starts_with("--auth-token: auth: missing key data"), "{error}");
         }
     }
 
@@ -470,10 +408,9 @@ mod tests {
     fn a_public_key_may_stand_in_a_certificate() {
         let folder = tempfile::tempdir().unwrap();
         let file = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
-        for (method, kind) in [
-            ("ES256", &rcgen::PKCS_ECDSA_P256_SHA256),
-            ("ES384", &rcgen::PKCS_ECDSA_P384_SHA384),
-        ] {
+        for (method, kind) in
+            [("ES256", &rcgen::PKCS_ECDSA_P256_SHA256), ("ES384", &rcgen::PKCS_ECDSA_P384_SHA384)]
+        {
             let key = rcgen::KeyPair::generate_for(kind).unwrap();
             let certificate = rcgen::CertificateParams::new(vec!["tokens".to_owned()])
                 .unwrap()
@@ -501,10 +438,7 @@ mod tests {
         let key = folder.path().join("own-p521.key");
         let key = key.to_str().unwrap();
         let provider = provider(&[("sign-method", "ES512"), ("priv-key", key)]).unwrap();
-        let now = SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .unwrap()
-            .as_secs();
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
         for (times, counts) in [
             (json!({}), true),
             (json!({"exp": now + 60, "nbf": now - 60}), true),
@@ -521,17 +455,10 @@ mod tests {
             let mut other = token.into_bytes();
             let middle = other.len() / 3;
             other[middle] = if other[middle] == b'a' { b'b' } else { b'a' };
-            assert!(
-                provider
-                    .verify(std::str::from_utf8(&other).unwrap())
-                    .is_none()
-            );
+            assert!(provider.verify(std::str::from_utf8(&other).unwrap()).is_none());
         }
         let unsigned = "eyJhbGciOiJub25lIn0.e30.";
-        assert_eq!(
-            provider.claims(unsigned).err().as_deref(),
-            Some("it is signed with \"none\"")
-        );
+        assert_eq!(provider.claims(unsigned).err().as_deref(), Some("it is signed with \"none\""));
     }
 
     #[test]
@@ -544,24 +471,11 @@ mod tests {
             provider(&[("sign-method", method), ("priv-key", secret), ("ttl", ttl)]).unwrap()
         };
         let provider = of("HS256", "1h");
-        assert!(
-            provider
-                .verify(&of("HS384", "1h").sign("a", 1).unwrap())
-                .is_none()
-        );
-        assert!(
-            provider
-                .verify(&of("HS256", "-2s").sign("a", 1).unwrap())
-                .is_none()
-        );
+        assert!(provider.verify(&of("HS384", "1h").sign("a", 1).unwrap()).is_none());
+        assert!(provider.verify(&of("HS256", "-2s").sign("a", 1).unwrap()).is_none());
         let sign = |claims| provider.sign_claims(&claims).unwrap();
         let good = serde_json::json!({"username": "a", "revision": 3});
-        assert_eq!(
-            provider
-                .verify(&sign(good))
-                .map(|identity| identity.revision),
-            Some(3)
-        );
+        assert_eq!(provider.verify(&sign(good)).map(|identity| identity.revision), Some(3));
         for bad in [
             serde_json::json!({"username": "a"}),
             serde_json::json!({"revision": 3}),

@@ -43,10 +43,7 @@ impl std::error::Error for TokenOptionsError {}
 
 impl TokenOptionsError {
     fn new(text: &'static str, detail: impl Into<String>) -> Self {
-        Self {
-            text,
-            detail: detail.into(),
-        }
+        Self { text, detail: detail.into() }
     }
 
     fn invalid(detail: impl Into<String>) -> Self {
@@ -115,10 +112,7 @@ mod tests {
             "jwt,sign-method=HS256,priv-key=/does/not/exist",
         ] {
             let error = TokenProvider::from_options(bad, ttl).err().expect(bad);
-            assert!(
-                error.to_string().starts_with("--auth-token: auth: "),
-                "{error}"
-            );
+            assert!(error.to_string().starts_with("--auth-token: auth: "), "{error}");
         }
     }
 }

@@ -44,14 +44,8 @@ struct Plan {
 
 /// Source of the changes that are read at once.
 enum ChangeSource {
-    Ring {
-        revisions: Vec<Arc<RevisionEvents>>,
-        next: i64,
-    },
-    Store {
-        to: i64,
-        bytes_max: usize,
-    },
+    Ring { revisions: Vec<Arc<RevisionEvents>>, next: i64 },
+    Store { to: i64, bytes_max: usize },
 }
 
 impl ChangeSource {
@@ -169,12 +163,7 @@ fn plan(core: &mut Core) -> Option<Plan> {
         let group = *group_of
             .entry(group)
             .or_insert_with(|| plan.add_group(core.groups[group].selector.clone()));
-        plan.readers.push(PlanReader {
-            watcher: key,
-            ticket,
-            next,
-            group,
-        });
+        plan.readers.push(PlanReader { watcher: key, ticket, next, group });
     }
     Some(plan)
 }
@@ -183,11 +172,7 @@ impl Plan {
     fn add_group(&mut self, selector: Selector) -> usize {
         let group = self.groups.len();
         self.index.insert(&selector.range, group);
-        self.groups.push(PlanGroup {
-            selector,
-            builder: ChunkBuilder::default(),
-            next: None,
-        });
+        self.groups.push(PlanGroup { selector, builder: ChunkBuilder::default(), next: None });
         group
     }
 
@@ -198,10 +183,7 @@ impl Plan {
     /// Reads the piece and puts its events into the groups that watch them.
     fn read_piece(&mut self) -> Result<(), HistoryError> {
         let compact_revision = self.history.compact_revision();
-        let nothing = ChangeSource::Store {
-            to: 0,
-            bytes_max: 0,
-        };
+        let nothing = ChangeSource::Store { to: 0, bytes_max: 0 };
         match std::mem::replace(&mut self.piece, nothing) {
             ChangeSource::Ring { revisions, next } => {
                 let revisions = revisions.iter().map(Arc::as_ref);
@@ -250,13 +232,7 @@ impl Plan {
         revision: &RevisionEvents,
         compact_revision: i64,
     ) -> Result<(), EngineError> {
-        let Self {
-            history,
-            groups,
-            index,
-            bytes,
-            ..
-        } = self;
+        let Self { history, groups, index, bytes, .. } = self;
         for event in &revision.events {
             let mut encoder = EventEncoder::new(event, Some(compact_revision));
             let mut failure = None;
@@ -265,10 +241,7 @@ impl Plan {
                 if group.next.is_some() || !group.selector.passes_filters(event) {
                     return;
                 }
-                if group
-                    .builder
-                    .is_full_for(revision.revision, RESPONSE_REVISIONS_MAX)
-                {
+                if group.builder.is_full_for(revision.revision, RESPONSE_REVISIONS_MAX) {
                     group.next = Some(revision.revision);
                     return;
                 }
@@ -343,11 +316,6 @@ fn start_over(core: &mut Core, plan: &Plan) {
 
 /// Whether the watcher was neither removed nor moved since the plan.
 fn still_reading(core: &Core, reader: &PlanReader) -> bool {
-    let expected = WatcherState::Reading {
-        next: reader.next,
-        ticket: reader.ticket,
-    };
-    core.watchers
-        .get(reader.watcher)
-        .is_some_and(|watcher| watcher.state == expected)
+    let expected = WatcherState::Reading { next: reader.next, ticket: reader.ticket };
+    core.watchers.get(reader.watcher).is_some_and(|watcher| watcher.state == expected)
 }

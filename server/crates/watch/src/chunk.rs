@@ -62,10 +62,7 @@ impl ChunkBuilder {
             }
             bytes.extend_from_slice(&part);
         }
-        Chunk {
-            bytes: bytes.freeze(),
-            marks,
-        }
+        Chunk { bytes: bytes.freeze(), marks }
     }
 }
 
@@ -97,10 +94,7 @@ impl Drop for Counted {
 
 impl LargeChunks {
     pub(crate) fn above(from_bytes: usize) -> Self {
-        Self {
-            bytes: Arc::default(),
-            from_bytes,
-        }
+        Self { bytes: Arc::default(), from_bytes }
     }
 
     /// Bytes that are held.
@@ -112,10 +106,8 @@ impl LargeChunks {
     pub(crate) fn note(&self, mut chunk: Chunk) -> Chunk {
         if chunk.bytes.len() > self.from_bytes {
             self.bytes.fetch_add(chunk.bytes.len(), Ordering::Relaxed);
-            chunk.bytes = Bytes::from_owner(Counted {
-                content: chunk.bytes,
-                bytes: Arc::clone(&self.bytes),
-            });
+            chunk.bytes =
+                Bytes::from_owner(Counted { content: chunk.bytes, bytes: Arc::clone(&self.bytes) });
         }
         chunk
     }
@@ -141,15 +133,9 @@ impl Chunk {
     ) -> impl Iterator<Item = (i64, Bytes)> + '_ {
         let position = self.marks.partition_point(|(revision, _)| *revision < from);
         let marks = &self.marks[position..];
-        let step = if marks.len() <= apart_max {
-            1
-        } else {
-            marks.len()
-        };
+        let step = if marks.len() <= apart_max { 1 } else { marks.len() };
         marks.chunks(step).enumerate().map(move |(index, part)| {
-            let end = marks
-                .get((index + 1) * step)
-                .map_or(self.bytes.len(), |(_, offset)| *offset);
+            let end = marks.get((index + 1) * step).map_or(self.bytes.len(), |(_, offset)| *offset);
             let last = part.last().map_or(0, |(revision, _)| *revision);
             (last, self.bytes.slice(part[0].1..end))
         })

@@ -150,11 +150,7 @@ impl Core {
     pub(crate) fn new(history: Arc<dyn History>, options: HubOptions, inbox: Arc<Inbox>) -> Self {
         let processed = history.revision();
         Self {
-            ring: Ring::new(
-                processed + 1,
-                options.recent_events_max,
-                options.recent_bytes_max,
-            ),
+            ring: Ring::new(processed + 1, options.recent_events_max, options.recent_bytes_max),
             large_chunks: LargeChunks::above(options.chunk_bytes_max()),
             options,
             history,
@@ -190,8 +186,7 @@ impl Core {
             queue.close(&mut self.wakers);
         }
         let progress_interval = with_jitter(self.options.progress_interval, id);
-        self.progress_due
-            .push(Reverse((self.now + progress_interval, id)));
+        self.progress_due.push(Reverse((self.now + progress_interval, id)));
         self.streams.insert(
             id,
             StreamState {
@@ -224,11 +219,8 @@ impl Core {
         reason: std::borrow::Cow<'static, str>,
     ) {
         // etcd looks at the revision before it looks at permissions.
-        let reason = if request.start_revision < 0 {
-            EtcdError::Compacted.text().into()
-        } else {
-            reason
-        };
+        let reason =
+            if request.start_revision < 0 { EtcdError::Compacted.text().into() } else { reason };
         let output = WatchOutput {
             watch_id: WATCH_ID_OF_NO_WATCHER,
             header_revision: self.visible_revision(),
@@ -355,10 +347,8 @@ impl Core {
         let Some(stream) = self.streams.get(&stream_id) else {
             return;
         };
-        let all_reached = stream
-            .watchers
-            .values()
-            .all(|watcher| self.has_reached(&self.watchers[*watcher]));
+        let all_reached =
+            stream.watchers.values().all(|watcher| self.has_reached(&self.watchers[*watcher]));
         if all_reached && !stream.watchers.is_empty() {
             let output = WatchOutput::progress(WATCH_ID_OF_NO_WATCHER, self.processed);
             stream.queue.push_control(output, &mut self.wakers);
@@ -423,9 +413,7 @@ impl Core {
     /// there was nothing.
     pub(crate) fn dispatch(&mut self) -> Result<bool, EngineError> {
         let bytes_max = self.options.chunk_bytes_max();
-        let taken = self
-            .inbox
-            .take(self.processed, bytes_max, RESPONSE_REVISIONS_MAX);
+        let taken = self.inbox.take(self.processed, bytes_max, RESPONSE_REVISIONS_MAX);
         let worked = !taken.revisions.is_empty() || taken.resume_at.is_some();
         let first = self.processed + 1;
         for revision in taken.revisions {
@@ -484,10 +472,7 @@ impl Core {
                         ..WatchOutput::default()
                     };
                     let fragment_limit = member.fragment.then_some(self.options.fragment_bytes);
-                    if !member
-                        .queue
-                        .push_events(output, fragment_limit, &mut self.wakers)
-                    {
+                    if !member.queue.push_events(output, fragment_limit, &mut self.wakers) {
                         full.push((member.watcher, next));
                         break;
                     }
@@ -597,9 +582,7 @@ impl Core {
         if group.members.is_empty() {
             self.index.insert(&group.selector.range, watcher.group);
         }
-        watcher.state = WatcherState::Synced {
-            position: group.members.len(),
-        };
+        watcher.state = WatcherState::Synced { position: group.members.len() };
         group.members.push(Member {
             watcher: key,
             queue: Arc::clone(&stream.queue),
@@ -655,10 +638,8 @@ impl Core {
             return;
         };
         for key in std::mem::take(&mut stream.paused) {
-            if let Some(Watcher {
-                state: WatcherState::Paused { next },
-                ..
-            }) = self.watchers.get(key)
+            if let Some(Watcher { state: WatcherState::Paused { next }, .. }) =
+                self.watchers.get(key)
             {
                 self.enqueue(key, *next);
             }
@@ -678,9 +659,7 @@ impl Core {
             ..WatchOutput::default()
         };
         let fragment_limit = watcher.fragment.then_some(self.options.fragment_bytes);
-        let accepted = stream
-            .queue
-            .push_events(output, fragment_limit, &mut self.wakers);
+        let accepted = stream.queue.push_events(output, fragment_limit, &mut self.wakers);
         if accepted {
             watcher.quiet = false;
             self.events_sent += 1;
@@ -700,20 +679,14 @@ impl Core {
 
     /// Ends a watcher whose events are gone.
     pub(crate) fn cancel_compacted(&mut self, key: SlabKey, compact_revision: i64) {
-        let Watcher {
-            stream, watch_id, ..
-        } = self.watchers[key];
+        let Watcher { stream, watch_id, .. } = self.watchers[key];
         self.remove_watcher(key);
         if let Some(stream) = self.streams.get_mut(&stream) {
             stream.watchers.remove(&watch_id);
             stream.compacted.insert(watch_id);
         }
-        let output = WatchOutput {
-            watch_id,
-            canceled: true,
-            compact_revision,
-            ..WatchOutput::default()
-        };
+        let output =
+            WatchOutput { watch_id, canceled: true, compact_revision, ..WatchOutput::default() };
         self.push_control(stream, output);
     }
 
@@ -751,17 +724,11 @@ impl Core {
 
     /// Bytes that are queued for all streams.
     pub(crate) fn queued_bytes(&self) -> usize {
-        self.streams
-            .values()
-            .map(|stream| stream.queue.bytes())
-            .sum()
+        self.streams.values().map(|stream| stream.queue.bytes()).sum()
     }
 
     pub(crate) fn queued_events(&self) -> usize {
-        self.streams
-            .values()
-            .map(|stream| stream.queue.event_count())
-            .sum()
+        self.streams.values().map(|stream| stream.queue.event_count()).sum()
     }
 }
 
@@ -848,9 +815,6 @@ mod tests {
         let interval = Duration::from_secs(600);
         let all: HashSet<Duration> = (0..100).map(|id| with_jitter(interval, id)).collect();
         assert!(all.len() > 90);
-        assert!(
-            all.iter()
-                .all(|it| *it >= interval && *it <= interval + interval / 10)
-        );
+        assert!(all.iter().all(|it| *it >= interval && *it <= interval + interval / 10));
     }
 }

@@ -69,12 +69,11 @@ impl History for Reader {
         wanted: &dyn Fn(&[u8]) -> bool,
         with_previous: bool,
     ) -> Result<EventScan, HistoryError> {
-        self.events(from, to, max_bytes, wanted, with_previous)
-            .map_err(|error| match error {
-                // A scan of events is refused for no other reason.
-                ReadError::Etcd(_) => HistoryError::Compacted,
-                ReadError::Engine(error) => HistoryError::Engine(error),
-            })
+        self.events(from, to, max_bytes, wanted, with_previous).map_err(|error| match error {
+            // A scan of events is refused for no other reason.
+            ReadError::Etcd(_) => HistoryError::Compacted,
+            ReadError::Engine(error) => HistoryError::Engine(error),
+        })
     }
 
     fn previous_key_value(

@@ -93,10 +93,7 @@ impl Inbox {
         revisions_max: usize,
     ) -> TakenChanges {
         let mut state = self.state.lock();
-        let mut taken = TakenChanges {
-            covered: processed,
-            ..TakenChanges::default()
-        };
+        let mut taken = TakenChanges { covered: processed, ..TakenChanges::default() };
         let mut total = 0;
         while let Some((_, bytes)) = state.pending.front() {
             total += bytes;

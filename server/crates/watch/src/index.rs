@@ -47,10 +47,7 @@ impl<T: Copy + PartialEq> Index<T> {
     /// Adds a value under a range that is not empty.
     pub(crate) fn insert(&mut self, range: &KeyRange, value: T) {
         if range.is_single() {
-            self.keys
-                .entry(range.start.clone())
-                .or_default()
-                .push(value);
+            self.keys.entry(range.start.clone()).or_default().push(value);
         } else if let Some(prefix) = prefix_of(range) {
             self.prefixes
                 .entry(prefix.len())
@@ -164,10 +161,7 @@ mod tests {
     use super::*;
 
     fn key() -> impl Strategy<Value = Vec<u8>> {
-        prop::collection::vec(
-            prop::sample::select(vec![0_u8, b'a', b'b', 0xfe, 0xff]),
-            1..4,
-        )
+        prop::collection::vec(prop::sample::select(vec![0_u8, b'a', b'b', 0xfe, 0xff]), 1..4)
     }
 
     fn range() -> impl Strategy<Value = KeyRange> {
@@ -180,9 +174,7 @@ mod tests {
                 KeyRange::new(key.into(), end)
             }),
         ]
-        .prop_filter("an empty range is refused before", |range| {
-            !range.is_empty()
-        })
+        .prop_filter("an empty range is refused before", |range| !range.is_empty())
     }
 
     proptest! {

@@ -44,11 +44,7 @@ mod tag {
 impl WatchOutput {
     /// A progress notification: everything up to `revision` was delivered.
     pub(crate) fn progress(watch_id: i64, revision: i64) -> Self {
-        Self {
-            watch_id,
-            header_revision: revision,
-            ..Self::default()
-        }
+        Self { watch_id, header_revision: revision, ..Self::default() }
     }
 
     /// Whether it carries events, in contrast to created, canceled and progress.
@@ -73,12 +69,7 @@ impl WatchOutput {
     }
 
     fn header(&self, cluster_id: u64, member_id: u64, term: u64) -> ResponseHeader {
-        ResponseHeader {
-            cluster_id,
-            member_id,
-            revision: self.header_revision,
-            raft_term: term,
-        }
+        ResponseHeader { cluster_id, member_id, revision: self.header_revision, raft_term: term }
     }
 
     /// Length of what [`encode`](Self::encode) writes.
@@ -102,11 +93,7 @@ impl WatchOutput {
     /// Writes the complete `etcdserverpb.WatchResponse`.
     pub fn encode(&self, cluster_id: u64, member_id: u64, term: u64, buffer: &mut impl BufMut) {
         let header = self.header(cluster_id, member_id, term);
-        encode_key(
-            tag::HEADER,
-            prost::encoding::WireType::LengthDelimited,
-            buffer,
-        );
+        encode_key(tag::HEADER, prost::encoding::WireType::LengthDelimited, buffer);
         encode_varint(header.encoded_len() as u64, buffer);
         header.encode_raw(buffer);
         if self.watch_id != 0 {
@@ -122,11 +109,7 @@ impl WatchOutput {
             int64::encode(tag::COMPACT_REVISION, &self.compact_revision, buffer);
         }
         if !self.cancel_reason.is_empty() {
-            encode_key(
-                tag::CANCEL_REASON,
-                prost::encoding::WireType::LengthDelimited,
-                buffer,
-            );
+            encode_key(tag::CANCEL_REASON, prost::encoding::WireType::LengthDelimited, buffer);
             encode_varint(self.cancel_reason.len() as u64, buffer);
             buffer.put_slice(self.cancel_reason.as_bytes());
         }
@@ -158,11 +141,7 @@ impl WatchOutput {
                 length += entry_len(&rest[length..]);
             }
             let events = rest.split_to(length);
-            fragments.push(Self {
-                fragment: !rest.is_empty(),
-                events,
-                ..self.clone()
-            });
+            fragments.push(Self { fragment: !rest.is_empty(), events, ..self.clone() });
         }
         fragments
     }
@@ -173,10 +152,7 @@ const RESPONSE_FIELDS_BYTES_MAX: usize = 64;
 
 /// Length of the first entry of encoded `events`.
 fn entry_len(entries: &[u8]) -> usize {
-    assert_eq!(
-        entries[0], EVENTS_FIELD_KEY,
-        "an entry of events starts with its key"
-    );
+    assert_eq!(entries[0], EVENTS_FIELD_KEY, "an entry of events starts with its key");
     let mut content = &entries[1..];
     let length = prost::encoding::decode_varint(&mut content).expect("the hub wrote this length");
     entries.len() - content.len() + length as usize
@@ -192,19 +168,14 @@ mod tests {
         let events = sizes
             .iter()
             .map(|size| mvccpb::Event {
-                kv: Some(metastore_proto::EncodedKeyValue::from(
-                    &metastore_proto::KeyValue {
-                        key: vec![b'k'; *size].into(),
-                        ..Default::default()
-                    },
-                )),
+                kv: Some(metastore_proto::EncodedKeyValue::from(&metastore_proto::KeyValue {
+                    key: vec![b'k'; *size].into(),
+                    ..Default::default()
+                })),
                 ..Default::default()
             })
             .collect();
-        let response = WatchResponse {
-            events,
-            ..WatchResponse::default()
-        };
+        let response = WatchResponse { events, ..WatchResponse::default() };
         response.encode_to_vec().into()
     }
 
@@ -239,18 +210,14 @@ mod tests {
 
     #[test]
     fn fragments_split_between_events_only() {
-        let output = WatchOutput {
-            events: entries(&[100, 100, 5000, 100, 100]),
-            ..WatchOutput::default()
-        };
+        let output =
+            WatchOutput { events: entries(&[100, 100, 5000, 100, 100]), ..WatchOutput::default() };
         let all = output.to_response(0, 0, 0).events;
         let fragments = output.clone().into_fragments(400);
         let flags: Vec<bool> = fragments.iter().map(|it| it.fragment).collect();
         assert_eq!(flags, [true, true, false]);
-        let joined: Vec<mvccpb::Event> = fragments
-            .iter()
-            .flat_map(|it| it.to_response(0, 0, 0).events)
-            .collect();
+        let joined: Vec<mvccpb::Event> =
+            fragments.iter().flat_map(|it| it.to_response(0, 0, 0).events).collect();
         assert_eq!(joined, all);
         assert_eq!(output.clone().into_fragments(1 << 20), [output]);
     }

@@ -21,14 +21,7 @@ pub(crate) struct Ring {
 impl Ring {
     /// An empty ring that covers revisions from `first` on.
     pub(crate) fn new(first: i64, events_max: usize, bytes_max: usize) -> Self {
-        Self {
-            revisions: VecDeque::new(),
-            first,
-            events: 0,
-            bytes: 0,
-            events_max,
-            bytes_max,
-        }
+        Self { revisions: VecDeque::new(), first, events: 0, bytes: 0, events_max, bytes_max }
     }
 
     /// Forgets everything; covers revisions from `first` on.
@@ -69,9 +62,7 @@ impl Ring {
         bytes_max: usize,
     ) -> (Vec<Arc<RevisionEvents>>, i64) {
         debug_assert!(self.covers(from));
-        let start = self
-            .revisions
-            .partition_point(|(revision, _)| revision.revision < from);
+        let start = self.revisions.partition_point(|(revision, _)| revision.revision < from);
         let mut found = Vec::new();
         let mut total = 0;
         for (revision, bytes) in self.revisions.range(start..) {
@@ -104,10 +95,7 @@ mod tests {
             previous: Revision::NONE,
             previous_key_value: None,
         };
-        Arc::new(RevisionEvents {
-            revision: number,
-            events: vec![event],
-        })
+        Arc::new(RevisionEvents { revision: number, events: vec![event] })
     }
 
     fn numbers(read: (Vec<Arc<RevisionEvents>>, i64)) -> (Vec<i64>, i64) {

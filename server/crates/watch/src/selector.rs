@@ -35,11 +35,7 @@ impl Selector {
 
     /// Whether the filters let the event through. Its key is in the range already.
     pub(crate) fn passes_filters(&self, event: &StoredEvent) -> bool {
-        if event.tombstone {
-            !self.no_delete
-        } else {
-            !self.no_put
-        }
+        if event.tombstone { !self.no_delete } else { !self.no_put }
     }
 }
 
@@ -70,11 +66,7 @@ mod tests {
     fn ranges_of_prefixes_are_recognised() {
         for (start, end, prefix) in [
             (&b"a"[..], &b"b"[..], Some(&b"a"[..])),
-            (
-                b"/registry/pods/",
-                b"/registry/pods0",
-                Some(b"/registry/pods/"),
-            ),
+            (b"/registry/pods/", b"/registry/pods0", Some(b"/registry/pods/")),
             (b"a\xff", b"b", Some(b"a\xff")),
             (b"a\xff\xff", b"b", Some(b"a\xff\xff")),
             (b"\0", b"\0", Some(b"")),

@@ -22,10 +22,7 @@ pub(crate) struct Slab<T> {
 
 impl<T> Slab<T> {
     pub(crate) fn new() -> Self {
-        Self {
-            slots: Vec::new(),
-            free: Vec::new(),
-        }
+        Self { slots: Vec::new(), free: Vec::new() }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -34,32 +31,22 @@ impl<T> Slab<T> {
 
     pub(crate) fn insert(&mut self, value: T) -> SlabKey {
         let index = self.free.pop().unwrap_or_else(|| {
-            self.slots.push(Slot {
-                generation: 0,
-                value: None,
-            });
+            self.slots.push(Slot { generation: 0, value: None });
             u32::try_from(self.slots.len() - 1).expect("four billion rows do not fit in memory")
         });
         let slot = &mut self.slots[index as usize];
         slot.value = Some(value);
-        SlabKey {
-            index,
-            generation: slot.generation,
-        }
+        SlabKey { index, generation: slot.generation }
     }
 
     pub(crate) fn get(&self, key: SlabKey) -> Option<&T> {
         let slot = self.slots.get(key.index as usize)?;
-        slot.value
-            .as_ref()
-            .filter(|_| slot.generation == key.generation)
+        slot.value.as_ref().filter(|_| slot.generation == key.generation)
     }
 
     pub(crate) fn get_mut(&mut self, key: SlabKey) -> Option<&mut T> {
         let slot = self.slots.get_mut(key.index as usize)?;
-        slot.value
-            .as_mut()
-            .filter(|_| slot.generation == key.generation)
+        slot.value.as_mut().filter(|_| slot.generation == key.generation)
     }
 
     pub(crate) fn remove(&mut self, key: SlabKey) -> Option<T> {
@@ -73,10 +60,7 @@ impl<T> Slab<T> {
     /// Every row, by place.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (SlabKey, &T)> {
         (0..).zip(&self.slots).filter_map(|(index, slot)| {
-            let key = SlabKey {
-                index,
-                generation: slot.generation,
-            };
+            let key = SlabKey { index, generation: slot.generation };
             Some((key, slot.value.as_ref()?))
         })
     }

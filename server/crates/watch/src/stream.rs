@@ -39,8 +39,7 @@ impl StreamControl {
     /// `created` and `canceled` with watch id −1 and the reason, which is the complete gRPC string.
     pub fn reject(&self, request: &WatchCreateRequest, reason: impl Into<Cow<'static, str>>) {
         let reason = reason.into();
-        self.shared
-            .with_core(|core| core.reject(self.id, request, reason));
+        self.shared.with_core(|core| core.reject(self.id, request, reason));
     }
 
     /// A cancel request. Answered by `canceled`, after which nothing comes for the watcher; ignored
@@ -75,10 +74,7 @@ impl StreamControl {
 
 impl Stream {
     pub(crate) fn new(shared: Arc<Shared>, id: StreamId, queue: Arc<StreamQueue>) -> Self {
-        Self {
-            control: StreamControl { shared, id, queue },
-            taken: VecDeque::new(),
-        }
+        Self { control: StreamControl { shared, id, queue }, taken: VecDeque::new() }
     }
 
     /// The side that takes requests.

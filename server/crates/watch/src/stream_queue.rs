@@ -128,11 +128,7 @@ impl StreamQueue {
     /// Events that the connection has not taken.
     pub(crate) fn event_count(&self) -> usize {
         let state = self.state.lock();
-        state
-            .outputs
-            .iter()
-            .map(|queued| queued.output.event_count())
-            .sum()
+        state.outputs.iter().map(|queued| queued.output.event_count()).sum()
     }
 
     fn low_mark(&self) -> usize {
@@ -195,10 +191,7 @@ mod tests {
     use super::*;
 
     fn events(length: usize) -> WatchOutput {
-        WatchOutput {
-            events: vec![0; length].into(),
-            ..WatchOutput::default()
-        }
+        WatchOutput { events: vec![0; length].into(), ..WatchOutput::default() }
     }
 
     fn push(queue: &StreamQueue, length: usize) -> bool {
@@ -274,9 +267,6 @@ mod tests {
         let mut taken = VecDeque::new();
         take(&queue, &mut taken);
         let mut context = Context::from_waker(Waker::noop());
-        assert!(matches!(
-            queue.take_next(&mut taken, &mut context),
-            Poll::Ready(None)
-        ));
+        assert!(matches!(queue.take_next(&mut taken, &mut context), Poll::Ready(None)));
     }
 }

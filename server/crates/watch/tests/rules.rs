@@ -12,31 +12,19 @@ use metastore_proto::etcdserverpb::watch_create_request::FilterType;
 use metastore_watch::{Hub, HubOptions};
 
 fn filtered(request: WatchCreateRequest, filters: &[FilterType]) -> WatchCreateRequest {
-    WatchCreateRequest {
-        filters: filters.iter().map(|it| *it as i32).collect(),
-        ..request
-    }
+    WatchCreateRequest { filters: filters.iter().map(|it| *it as i32).collect(), ..request }
 }
 
 fn from(request: WatchCreateRequest, start_revision: i64) -> WatchCreateRequest {
-    WatchCreateRequest {
-        start_revision,
-        ..request
-    }
+    WatchCreateRequest { start_revision, ..request }
 }
 
 fn with_previous(request: WatchCreateRequest) -> WatchCreateRequest {
-    WatchCreateRequest {
-        prev_kv: true,
-        ..request
-    }
+    WatchCreateRequest { prev_kv: true, ..request }
 }
 
 fn with_id(request: WatchCreateRequest, watch_id: i64) -> WatchCreateRequest {
-    WatchCreateRequest {
-        watch_id,
-        ..request
-    }
+    WatchCreateRequest { watch_id, ..request }
 }
 
 #[test]
@@ -51,10 +39,7 @@ fn created_comes_first_and_then_events_as_they_happen() {
     for _ in 0..3 {
         store.settle();
     }
-    assert_eq!(
-        client.all(),
-        ["0 @2: created", "0 @3: PUT k=new (3)", "0 @5: DELETE k (5)"]
-    );
+    assert_eq!(client.all(), ["0 @2: created", "0 @3: PUT k=new (3)", "0 @5: DELETE k (5)"]);
 }
 
 #[test]
@@ -111,50 +96,27 @@ fn what_a_client_could_read_already_is_no_news() {
 fn an_empty_key_is_the_smallest_key() {
     let mut store = Fixture::new();
     let mut client = store.client();
-    client.create(&WatchCreateRequest {
-        range_end: "b".into(),
-        ..watch("")
-    });
+    client.create(&WatchCreateRequest { range_end: "b".into(), ..watch("") });
     client.create(&watch(""));
     store.put("a", "1");
     store.put("b", "2");
     store.put("\0", "3");
     store.settle();
-    assert_eq!(
-        client.all(),
-        [
-            "0 @2: PUT a=1 (2)",
-            "0 @4: PUT \0=3 (4)",
-            "1 @4: PUT \0=3 (4)"
-        ]
-    );
+    assert_eq!(client.all(), ["0 @2: PUT a=1 (2)", "0 @4: PUT \0=3 (4)", "1 @4: PUT \0=3 (4)"]);
 }
 
 #[test]
 fn a_range_end_of_zero_is_everything_from_the_key_on() {
     let mut store = Fixture::new();
     let mut client = store.client();
-    client.create(&WatchCreateRequest {
-        range_end: "\0".into(),
-        ..watch("b")
-    });
-    client.create(&WatchCreateRequest {
-        range_end: "\0".into(),
-        ..watch("")
-    });
+    client.create(&WatchCreateRequest { range_end: "\0".into(), ..watch("b") });
+    client.create(&WatchCreateRequest { range_end: "\0".into(), ..watch("") });
     store.put("a", "1");
     store.put("z", "2");
     store.settle();
     let mut all = client.all();
     all.sort();
-    assert_eq!(
-        all,
-        [
-            "0 @3: PUT z=2 (3)",
-            "1 @2: PUT a=1 (2)",
-            "1 @3: PUT z=2 (3)"
-        ]
-    );
+    assert_eq!(all, ["0 @3: PUT z=2 (3)", "1 @2: PUT a=1 (2)", "1 @3: PUT z=2 (3)"]);
 }
 
 #[test]
@@ -162,14 +124,8 @@ fn an_empty_range_is_refused() {
     let mut store = Fixture::new();
     let mut client = store.client();
     for end in ["b", "a"] {
-        client.stream.create(&WatchCreateRequest {
-            range_end: end.into(),
-            ..watch("b")
-        });
-        assert_eq!(
-            client.all(),
-            ["-1 @1: created canceled mvcc: watcher range is empty"]
-        );
+        client.stream.create(&WatchCreateRequest { range_end: end.into(), ..watch("b") });
+        assert_eq!(client.all(), ["-1 @1: created canceled mvcc: watcher range is empty"]);
     }
     store.put("b", "1");
     store.settle();
@@ -184,15 +140,7 @@ fn ids_are_assigned_from_zero_and_skip_those_in_use() {
     client.stream.create(&with_id(watch("a"), 2));
     client.stream.create(&watch("a"));
     client.stream.create(&watch("a"));
-    assert_eq!(
-        client.all(),
-        [
-            "0 @1: created",
-            "2 @1: created",
-            "1 @1: created",
-            "3 @1: created"
-        ]
-    );
+    assert_eq!(client.all(), ["0 @1: created", "2 @1: created", "1 @1: created", "3 @1: created"]);
 }
 
 #[test]
@@ -288,14 +236,9 @@ fn a_watch_may_start_at_the_compact_revision_also_on_a_delete() {
     store.compact(deleted);
     store.collect_garbage();
     let mut client = store.client();
-    client
-        .stream
-        .create(&with_previous(from(watch("k"), deleted)));
+    client.stream.create(&with_previous(from(watch("k"), deleted)));
     store.settle();
-    assert_eq!(
-        client.all(),
-        ["0 @4: created", "0 @4: DELETE k (3) PUT k=4 (4)"]
-    );
+    assert_eq!(client.all(), ["0 @4: created", "0 @4: DELETE k (3) PUT k=4 (4)"]);
 }
 
 #[test]
@@ -311,11 +254,7 @@ fn a_start_in_the_past_gives_the_history_and_goes_on() {
     store.settle();
     assert_eq!(
         client.all(),
-        [
-            "0 @4: created",
-            "0 @4: PUT k=2 (2) PUT k=4 (4)",
-            "0 @5: PUT k=5 (5)"
-        ]
+        ["0 @4: created", "0 @4: PUT k=2 (2) PUT k=4 (4)", "0 @5: PUT k=5 (5)"]
     );
 }
 
@@ -341,10 +280,7 @@ fn a_future_start_gets_no_progress_before_it_is_reached() {
     // etcd #20221.
     let mut store = Fixture::new();
     let mut client = store.client();
-    client.create(&WatchCreateRequest {
-        progress_notify: true,
-        ..from(watch("k"), 10)
-    });
+    client.create(&WatchCreateRequest { progress_notify: true, ..from(watch("k"), 10) });
     store.put("k", "2");
     store.settle();
     client.stream.request_progress();
@@ -423,10 +359,7 @@ fn periodic_progress_is_for_quiet_watchers_that_asked_for_it() {
         ..HubOptions::default()
     });
     let mut client = store.client();
-    let asks = |key| WatchCreateRequest {
-        progress_notify: true,
-        ..watch(key)
-    };
+    let asks = |key| WatchCreateRequest { progress_notify: true, ..watch(key) };
     client.create(&asks("k"));
     client.create(&asks("x"));
     client.create(&watch("k"));
@@ -450,10 +383,7 @@ fn periodic_progress_does_not_pile_up_for_a_client_that_does_not_read() {
     });
     let client = store.client();
     for _ in 0..100 {
-        client.stream.create(&WatchCreateRequest {
-            progress_notify: true,
-            ..watch("k")
-        });
+        client.stream.create(&WatchCreateRequest { progress_notify: true, ..watch("k") });
     }
     for second in 0..10_000 {
         store.hub.tick(Duration::from_secs(second));
@@ -480,31 +410,21 @@ fn a_response_has_at_most_a_thousand_revisions() {
     let mut client = store.client();
     client.create(&from(watch("k"), 1));
     store.settle();
-    let sizes: Vec<usize> = std::iter::from_fn(|| client.next())
-        .map(|it| it.events.len())
-        .collect();
+    let sizes: Vec<usize> =
+        std::iter::from_fn(|| client.next()).map(|it| it.events.len()).collect();
     assert_eq!(sizes.iter().sum::<usize>(), 2_500);
     assert!(sizes.iter().all(|size| *size <= 1_000), "{sizes:?}");
 }
 
 #[test]
 fn fragments_stay_below_the_limit_and_only_if_asked_for() {
-    let mut store = Fixture::with(HubOptions {
-        fragment_bytes: 10_000,
-        ..HubOptions::default()
-    });
+    let mut store = Fixture::with(HubOptions { fragment_bytes: 10_000, ..HubOptions::default() });
     let mut client = store.client();
     client.create(&watch_prefix("k"));
-    client.create(&WatchCreateRequest {
-        fragment: true,
-        ..watch_prefix("k")
-    });
+    client.create(&WatchCreateRequest { fragment: true, ..watch_prefix("k") });
     let value = "v".repeat(3_000);
     let keys: Vec<String> = (0..7).map(|number| format!("k{number}")).collect();
-    let changes: Vec<_> = keys
-        .iter()
-        .map(|key| (key.as_str(), Some(value.as_str())))
-        .collect();
+    let changes: Vec<_> = keys.iter().map(|key| (key.as_str(), Some(value.as_str()))).collect();
     store.apply(txn(&changes));
     store.settle();
     let responses: Vec<_> = std::iter::from_fn(|| client.next()).collect();
@@ -514,11 +434,7 @@ fn fragments_stay_below_the_limit_and_only_if_asked_for() {
     assert!(!whole[0].fragment);
     let flags: Vec<bool> = parts.iter().map(|it| it.fragment).collect();
     assert_eq!(flags, [true, true, false]);
-    assert!(
-        parts
-            .iter()
-            .all(|it| prost::Message::encoded_len(*it) < 10_000)
-    );
+    assert!(parts.iter().all(|it| prost::Message::encoded_len(*it) < 10_000));
     let joined: Vec<_> = parts.iter().flat_map(|it| it.events.clone()).collect();
     assert_eq!(joined, whole[0].events);
 }
@@ -529,10 +445,7 @@ fn filters_drop_events_and_send_nothing_when_nothing_is_left() {
     let mut client = store.client();
     client.create(&filtered(watch("k"), &[FilterType::Noput]));
     client.create(&filtered(watch("k"), &[FilterType::Nodelete]));
-    client.create(&filtered(
-        watch("k"),
-        &[FilterType::Nodelete, FilterType::Noput],
-    ));
+    client.create(&filtered(watch("k"), &[FilterType::Nodelete, FilterType::Noput]));
     store.put("k", "2");
     store.settle();
     store.delete("k");
@@ -627,10 +540,7 @@ fn a_closed_hub_ends_its_streams_and_threads() {
         thread.join().unwrap().unwrap();
     }
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
-    assert!(matches!(
-        client.stream.poll_next(&mut context),
-        std::task::Poll::Ready(None)
-    ));
+    assert!(matches!(client.stream.poll_next(&mut context), std::task::Poll::Ready(None)));
 }
 
 #[test]
@@ -704,10 +614,7 @@ fn a_slow_client_that_falls_behind_compaction_is_canceled() {
 
 #[test]
 fn an_overrun_inbox_makes_everybody_read_the_history() {
-    let mut store = Fixture::with(HubOptions {
-        inbox_bytes_max: 1_000,
-        ..HubOptions::default()
-    });
+    let mut store = Fixture::with(HubOptions { inbox_bytes_max: 1_000, ..HubOptions::default() });
     let mut client = store.client();
     client.create(&watch("k"));
     client.create(&from(watch("k"), 30));
@@ -726,10 +633,7 @@ fn an_overrun_inbox_makes_everybody_read_the_history() {
     assert_eq!(revisions[1], (30..102).collect::<Vec<i64>>());
     store.put("k", "v");
     store.settle();
-    assert_eq!(
-        client.all(),
-        ["0 @102: PUT k=v (102)", "1 @102: PUT k=v (102)"]
-    );
+    assert_eq!(client.all(), ["0 @102: PUT k=v (102)", "1 @102: PUT k=v (102)"]);
 }
 
 #[test]
@@ -747,13 +651,7 @@ fn an_installed_snapshot_is_read_from_where_each_watcher_was() {
     store.held_back.clear();
     store.hub.replace_reader(store.reader.clone());
     store.settle();
-    assert_eq!(
-        client.all(),
-        [
-            "0 @5: PUT k=3 (3) PUT k=4 (4) PUT k=5 (5)",
-            "1 @5: PUT k=5 (5)"
-        ]
-    );
+    assert_eq!(client.all(), ["0 @5: PUT k=3 (3) PUT k=4 (4) PUT k=5 (5)", "1 @5: PUT k=5 (5)"]);
     store.put("k", "6");
     store.settle();
     assert_eq!(client.all(), ["0 @6: PUT k=6 (6)", "1 @6: PUT k=6 (6)"]);

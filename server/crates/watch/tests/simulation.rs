@@ -63,11 +63,7 @@ struct Interruptions {
 impl Interruptions {
     fn run_some(&self, all: bool) {
         let mut list = std::mem::take(&mut *self.list.lock().unwrap());
-        let later = if all {
-            Vec::new()
-        } else {
-            list.split_off(list.len() / 2)
-        };
+        let later = if all { Vec::new() } else { list.split_off(list.len() / 2) };
         self.list.lock().unwrap().extend(later);
         for interruption in list {
             interruption(self.hub.get().unwrap());
@@ -282,8 +278,7 @@ impl Simulation {
                 let previous = if event.tombstone {
                     self.pairs.remove(&event.key)
                 } else {
-                    self.pairs
-                        .insert(event.key.clone(), event.key_value.clone())
+                    self.pairs.insert(event.key.clone(), event.key_value.clone())
                 };
                 bytes += 500 + event.key_value.0.len();
                 bytes += previous.as_ref().map_or(0, |pair| pair.0.len());
@@ -371,10 +366,7 @@ impl Simulation {
         request.fragment = self.random.chance(30);
         request.progress_notify = self.random.chance(50);
         request.watch_id = self.random.pick(&[0, 0, 0, 3, 7]);
-        request.filters = self
-            .random
-            .pick(&[&[][..], &[], &[0], &[1], &[0, 1]])
-            .to_vec();
+        request.filters = self.random.pick(&[&[][..], &[], &[0], &[1], &[0, 1]]).to_vec();
         let start = request.start_revision;
         let compact_revision = self.store.reader.compact_revision();
         let compacted = start != 0 && start < compact_revision;
@@ -435,11 +427,7 @@ impl Simulation {
                 return;
             }
             let range = KeyRange::new(
-                if request.key.is_empty() {
-                    "\0".into()
-                } else {
-                    request.key.clone()
-                },
+                if request.key.is_empty() { "\0".into() } else { request.key.clone() },
                 request.range_end.clone(),
             );
             let cursor = match request.start_revision {
@@ -534,10 +522,8 @@ impl Simulation {
         let statistics = self.store.hub.statistics();
         assert_eq!(statistics.slow_watchers, 0, "{statistics:?}");
         for client in &mut self.clients {
-            let all_reached = client
-                .watchers
-                .values()
-                .all(|watcher| watcher.request.start_revision <= revision);
+            let all_reached =
+                client.watchers.values().all(|watcher| watcher.request.start_revision <= revision);
             let expected = all_reached && !client.watchers.is_empty();
             let answers: Vec<String> = client.client.all();
             let answer = format!("-1 @{revision}: progress");
@@ -586,10 +572,7 @@ struct ReplayHint(u64);
 impl Drop for ReplayHint {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!(
-                "WATCH_SEED={} cargo test -p metastore-watch --test simulation",
-                self.0
-            );
+            eprintln!("WATCH_SEED={} cargo test -p metastore-watch --test simulation", self.0);
         }
     }
 }
@@ -605,11 +588,7 @@ fn run(seed: u64) {
 
 #[test]
 fn watches_keep_their_guarantees() {
-    let number = |name| {
-        std::env::var(name)
-            .ok()
-            .map(|it| it.parse::<u64>().unwrap())
-    };
+    let number = |name| std::env::var(name).ok().map(|it| it.parse::<u64>().unwrap());
     match number("WATCH_SEED") {
         Some(seed) => run(seed),
         None => {

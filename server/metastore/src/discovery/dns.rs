@@ -15,9 +15,8 @@ use super::DiscoveryError;
 /// # Errors
 /// When neither has a record, or none of them is this member.
 pub async fn find(config: &Config, domain: &str) -> Result<String, DiscoveryError> {
-    let own = own_addresses(&config.initial_advertise_peer_urls)
-        .await
-        .map_err(DiscoveryError::Dns)?;
+    let own =
+        own_addresses(&config.initial_advertise_peer_urls).await.map_err(DiscoveryError::Dns)?;
     let mut members = Vec::new();
     let mut problems = Vec::new();
     for (scheme, base) in [("https", "etcd-server-ssl"), ("http", "etcd-server")] {
@@ -63,9 +62,7 @@ async fn address_of(host: &str, port: u16) -> Result<SocketAddr, String> {
     let mut addresses = tokio::net::lookup_host((host, port))
         .await
         .map_err(|error| format!("lookup {host}: {error}"))?;
-    addresses
-        .next()
-        .ok_or_else(|| format!("lookup {host}: no address"))
+    addresses.next().ok_or_else(|| format!("lookup {host}: no address"))
 }
 
 /// The advertised URLs by the addresses that they stand for.
@@ -130,11 +127,7 @@ mod tests {
 
     fn target(host: &str, address: &str) -> (Target, SocketAddr) {
         let address: SocketAddr = address.parse().expect("an address");
-        let target = Target {
-            priority: 0,
-            host: host.to_owned(),
-            port: address.port(),
-        };
+        let target = Target { priority: 0, host: host.to_owned(), port: address.port() };
         (target, address)
     }
 

@@ -87,11 +87,7 @@ impl<'a> Registry<'a> {
             ..DialOptions::default()
         };
         let etcd = Cluster::new(&settings.endpoints, options);
-        Ok(Self {
-            settings,
-            etcd: etcd.map_err(|error| format!("discovery: {error}"))?,
-            member_id,
-        })
+        Ok(Self { settings, etcd: etcd.map_err(|error| format!("discovery: {error}"))?, member_id })
     }
 
     fn prefix(&self) -> String {
@@ -214,11 +210,7 @@ impl<'a> Registry<'a> {
     }
 
     async fn range(&self, key: Bytes, range_end: Bytes) -> Result<RangeResponse, Failure> {
-        let request = RangeRequest {
-            key,
-            range_end,
-            ..RangeRequest::default()
-        };
+        let request = RangeRequest { key, range_end, ..RangeRequest::default() };
         let answer = self.ask(&rpc::RANGE, &request).await;
         answer.map_err(Failure::Again)
     }
@@ -240,22 +232,13 @@ impl<'a> Registry<'a> {
 async fn pause(step: &str, error: &str, failures: &mut u32) {
     *failures = (*failures + 1).min(BACKOFF_DOUBLINGS_MAX);
     let backoff = Duration::from_secs(1 << *failures);
-    tracing::warn!(
-        reason = step,
-        error,
-        ?backoff,
-        "retry connecting to discovery service"
-    );
+    tracing::warn!(reason = step, error, ?backoff, "retry connecting to discovery service");
     tokio::time::sleep(backoff).await;
 }
 
 /// The first members by the order of their entries.
 fn initial_cluster(entries: &[Entry], size: usize) -> Result<String, String> {
-    let urls: Vec<&str> = entries
-        .iter()
-        .take(size)
-        .map(|entry| entry.urls.as_str())
-        .collect();
+    let urls: Vec<&str> = entries.iter().take(size).map(|entry| entry.urls.as_str()).collect();
     let text = urls.join(",");
     match InitialCluster::parse(&text) {
         Ok(_) => Ok(text),
@@ -283,9 +266,6 @@ mod tests {
             initial_cluster(&entries, 2).as_deref(),
             Ok("a=http://10.0.0.1:1,a=http://10.0.0.1:2,b=http://10.0.0.2:1")
         );
-        assert_eq!(
-            initial_cluster(&[entry("a=b", 1)], 1),
-            Err(INVALID_URL.to_owned())
-        );
+        assert_eq!(initial_cluster(&[entry("a=b", 1)], 1), Err(INVALID_URL.to_owned()));
     }
 }

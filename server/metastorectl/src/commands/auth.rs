@@ -13,12 +13,8 @@ use crate::failure::Failure;
 use crate::flags::{FlagSpec, Kind, flag, text};
 use crate::terminal::{ask_new_password, read_word, say, write_stdout};
 
-const PREFIX_FLAG: FlagSpec = flag(
-    "prefix",
-    Kind::Boolean,
-    "false",
-    "Take all keys that begin with <key>",
-);
+const PREFIX_FLAG: FlagSpec =
+    flag("prefix", Kind::Boolean, "false", "Take all keys that begin with <key>");
 const FROM_KEY_FLAG: FlagSpec = flag(
     "from-key",
     Kind::Boolean,
@@ -47,13 +43,9 @@ pub(super) const COMMANDS: &[Command] = &[
         &[],
         |context| Box::pin(disable(context)),
     ),
-    command(
-        &["auth", "status"],
-        "",
-        "Show whether authentication is enabled",
-        &[],
-        |context| Box::pin(status(context)),
-    ),
+    command(&["auth", "status"], "", "Show whether authentication is enabled", &[], |context| {
+        Box::pin(status(context))
+    }),
     command(
         &["user", "add"],
         "<user name or user:password> [options]",
@@ -75,28 +67,17 @@ pub(super) const COMMANDS: &[Command] = &[
         ],
         |context| Box::pin(user_add(context)),
     ),
-    command(
-        &["user", "delete"],
-        "<user name>",
-        "Delete a user",
-        &[],
-        |context| Box::pin(user_delete(context)),
-    ),
+    command(&["user", "delete"], "<user name>", "Delete a user", &[], |context| {
+        Box::pin(user_delete(context))
+    }),
     command(
         &["user", "get"],
         "<user name> [options]",
         "Show the roles of a user",
-        &[flag(
-            "detail",
-            Kind::Boolean,
-            "false",
-            "Also show the permissions of these roles",
-        )],
+        &[flag("detail", Kind::Boolean, "false", "Also show the permissions of these roles")],
         |context| Box::pin(user_get(context)),
     ),
-    command(&["user", "list"], "", "List the users", &[], |context| {
-        Box::pin(user_list(context))
-    }),
+    command(&["user", "list"], "", "List the users", &[], |context| Box::pin(user_list(context))),
     command(
         &["user", "passwd"],
         "<user name> [options]",
@@ -118,13 +99,9 @@ pub(super) const COMMANDS: &[Command] = &[
         &[],
         |context| Box::pin(user_revoke_role(context)),
     ),
-    command(
-        &["role", "add"],
-        "<role name>",
-        "Add a role, without permissions",
-        &[],
-        |context| Box::pin(role_add(context)),
-    ),
+    command(&["role", "add"], "<role name>", "Add a role, without permissions", &[], |context| {
+        Box::pin(role_add(context))
+    }),
     command(
         &["role", "delete"],
         "<role name>",
@@ -132,16 +109,10 @@ pub(super) const COMMANDS: &[Command] = &[
         &[],
         |context| Box::pin(role_delete(context)),
     ),
-    command(
-        &["role", "get"],
-        "<role name>",
-        "Show the permissions of a role",
-        &[],
-        |context| Box::pin(role_get(context)),
-    ),
-    command(&["role", "list"], "", "List the roles", &[], |context| {
-        Box::pin(role_list(context))
+    command(&["role", "get"], "<role name>", "Show the permissions of a role", &[], |context| {
+        Box::pin(role_get(context))
     }),
+    command(&["role", "list"], "", "List the roles", &[], |context| Box::pin(role_list(context))),
     command(
         &["role", "grant-permission"],
         "[options] <role name> <permission type> <key> [endkey]",
@@ -164,9 +135,7 @@ fn exactly<'a, const N: usize>(
     needed: &str,
 ) -> Result<[&'a str; N], Failure> {
     let arguments = context.arguments.positional.iter();
-    let texts: Vec<_> = arguments
-        .map(|argument| text(argument))
-        .collect::<Result<_, _>>()?;
+    let texts: Vec<_> = arguments.map(|argument| text(argument)).collect::<Result<_, _>>()?;
     texts.try_into().map_err(|_| Failure::arguments(needed))
 }
 
@@ -175,21 +144,14 @@ async fn enable(context: Context) -> Result<(), Failure> {
     const ROOT: &str = "root";
     let client = context.client().await?;
     loop {
-        let answer = client
-            .within(client.auth().auth_enable(pb::AuthEnableRequest {}))
-            .await;
+        let answer = client.within(client.auth().auth_enable(pb::AuthEnableRequest {})).await;
         match answer {
             Ok(_) => break,
             Err(failure) if failure.message == "etcdserver: root user does not have root role" => {
                 let request = pb::AuthRoleAddRequest { name: ROOT.into() };
                 client.within(client.auth().role_add(request)).await?;
-                let request = pb::AuthUserGrantRoleRequest {
-                    user: ROOT.into(),
-                    role: ROOT.into(),
-                };
-                client
-                    .within(client.auth().user_grant_role(request))
-                    .await?;
+                let request = pb::AuthUserGrantRoleRequest { user: ROOT.into(), role: ROOT.into() };
+                client.within(client.auth().user_grant_role(request)).await?;
             }
             Err(failure) => return Err(failure),
         }
@@ -201,9 +163,7 @@ async fn enable(context: Context) -> Result<(), Failure> {
 async fn disable(context: Context) -> Result<(), Failure> {
     exactly::<0>(&context, "auth disable takes no arguments")?;
     let client = context.client().await?;
-    client
-        .within(client.auth().auth_disable(pb::AuthDisableRequest {}))
-        .await?;
+    client.within(client.auth().auth_disable(pb::AuthDisableRequest {})).await?;
     say("Authentication Disabled");
     Ok(())
 }
@@ -211,9 +171,7 @@ async fn disable(context: Context) -> Result<(), Failure> {
 async fn status(context: Context) -> Result<(), Failure> {
     exactly::<0>(&context, "auth status takes no arguments")?;
     let client = context.client().await?;
-    let answer = client
-        .within(client.auth().auth_status(pb::AuthStatusRequest {}))
-        .await?;
+    let answer = client.within(client.auth().auth_status(pb::AuthStatusRequest {})).await?;
     context.printer.auth_status(&answer)
 }
 
@@ -229,10 +187,7 @@ async fn new_password(user: &str, interactive: bool) -> Result<String, Failure> 
 }
 
 async fn user_add(context: Context) -> Result<(), Failure> {
-    let [argument] = exactly(
-        &context,
-        "user add needs one argument: the name, or name:password",
-    )?;
+    let [argument] = exactly(&context, "user add needs one argument: the name, or name:password")?;
     let no_password = context.arguments.boolean("no-password");
     let given = context.arguments.text("new-user-password");
     let interactive = context.arguments.boolean("interactive");
@@ -257,9 +212,7 @@ async fn user_add(context: Context) -> Result<(), Failure> {
         ..Default::default()
     };
     let answer = client.auth().user_add(request).await?.into_inner();
-    context
-        .printer
-        .sentence(format!("User {name} created"), &answer)
+    context.printer.sentence(format!("User {name} created"), &answer)
 }
 
 async fn user_delete(context: Context) -> Result<(), Failure> {
@@ -267,9 +220,7 @@ async fn user_delete(context: Context) -> Result<(), Failure> {
     let client = context.client().await?;
     let request = pb::AuthUserDeleteRequest { name: name.into() };
     let answer = client.auth().user_delete(request).await?.into_inner();
-    context
-        .printer
-        .sentence(format!("User {name} deleted"), &answer)
+    context.printer.sentence(format!("User {name} deleted"), &answer)
 }
 
 async fn user_get(context: Context) -> Result<(), Failure> {
@@ -293,63 +244,34 @@ async fn user_get(context: Context) -> Result<(), Failure> {
 async fn user_list(context: Context) -> Result<(), Failure> {
     exactly::<0>(&context, "user list takes no arguments")?;
     let client = context.client().await?;
-    let answer = client
-        .auth()
-        .user_list(pb::AuthUserListRequest {})
-        .await?
-        .into_inner();
-    context
-        .printer
-        .names("users", &answer.users, answer.header.as_ref(), &answer)
+    let answer = client.auth().user_list(pb::AuthUserListRequest {}).await?.into_inner();
+    context.printer.names("users", &answer.users, answer.header.as_ref(), &answer)
 }
 
 async fn user_password(context: Context) -> Result<(), Failure> {
     let [name] = exactly(&context, "user passwd needs one argument: the name")?;
     let password = new_password(name, context.arguments.boolean("interactive")).await?;
     let client = context.client().await?;
-    let request = pb::AuthUserChangePasswordRequest {
-        name: name.into(),
-        password,
-        ..Default::default()
-    };
-    let answer = client
-        .auth()
-        .user_change_password(request)
-        .await?
-        .into_inner();
+    let request =
+        pb::AuthUserChangePasswordRequest { name: name.into(), password, ..Default::default() };
+    let answer = client.auth().user_change_password(request).await?.into_inner();
     context.printer.sentence("Password updated", &answer)
 }
 
 async fn user_grant_role(context: Context) -> Result<(), Failure> {
-    let [user, role] = exactly(
-        &context,
-        "user grant-role needs two arguments: user and role",
-    )?;
+    let [user, role] = exactly(&context, "user grant-role needs two arguments: user and role")?;
     let client = context.client().await?;
-    let request = pb::AuthUserGrantRoleRequest {
-        user: user.into(),
-        role: role.into(),
-    };
+    let request = pb::AuthUserGrantRoleRequest { user: user.into(), role: role.into() };
     let answer = client.auth().user_grant_role(request).await?.into_inner();
-    context
-        .printer
-        .sentence(format!("Role {role} is granted to user {user}"), &answer)
+    context.printer.sentence(format!("Role {role} is granted to user {user}"), &answer)
 }
 
 async fn user_revoke_role(context: Context) -> Result<(), Failure> {
-    let [user, role] = exactly(
-        &context,
-        "user revoke-role needs two arguments: user and role",
-    )?;
+    let [user, role] = exactly(&context, "user revoke-role needs two arguments: user and role")?;
     let client = context.client().await?;
-    let request = pb::AuthUserRevokeRoleRequest {
-        name: user.into(),
-        role: role.into(),
-    };
+    let request = pb::AuthUserRevokeRoleRequest { name: user.into(), role: role.into() };
     let answer = client.auth().user_revoke_role(request).await?.into_inner();
-    context
-        .printer
-        .sentence(format!("Role {role} is revoked from user {user}"), &answer)
+    context.printer.sentence(format!("Role {role} is revoked from user {user}"), &answer)
 }
 
 async fn role_add(context: Context) -> Result<(), Failure> {
@@ -357,9 +279,7 @@ async fn role_add(context: Context) -> Result<(), Failure> {
     let client = context.client().await?;
     let request = pb::AuthRoleAddRequest { name: name.into() };
     let answer = client.auth().role_add(request).await?.into_inner();
-    context
-        .printer
-        .sentence(format!("Role {name} created"), &answer)
+    context.printer.sentence(format!("Role {name} created"), &answer)
 }
 
 async fn role_delete(context: Context) -> Result<(), Failure> {
@@ -367,9 +287,7 @@ async fn role_delete(context: Context) -> Result<(), Failure> {
     let client = context.client().await?;
     let request = pb::AuthRoleDeleteRequest { role: name.into() };
     let answer = client.auth().role_delete(request).await?.into_inner();
-    context
-        .printer
-        .sentence(format!("Role {name} deleted"), &answer)
+    context.printer.sentence(format!("Role {name} deleted"), &answer)
 }
 
 async fn role_get(context: Context) -> Result<(), Failure> {
@@ -383,14 +301,8 @@ async fn role_get(context: Context) -> Result<(), Failure> {
 async fn role_list(context: Context) -> Result<(), Failure> {
     exactly::<0>(&context, "role list takes no arguments")?;
     let client = context.client().await?;
-    let answer = client
-        .auth()
-        .role_list(pb::AuthRoleListRequest {})
-        .await?
-        .into_inner();
-    context
-        .printer
-        .names("roles", &answer.roles, answer.header.as_ref(), &answer)
+    let answer = client.auth().role_list(pb::AuthRoleListRequest {}).await?.into_inner();
+    context.printer.names("roles", &answer.roles, answer.header.as_ref(), &answer)
 }
 
 async fn role_grant_permission(context: Context) -> Result<(), Failure> {
@@ -407,29 +319,17 @@ async fn role_grant_permission(context: Context) -> Result<(), Failure> {
         "WRITE" => 1,
         "READWRITE" => 2,
         _ => {
-            return Err(Failure::arguments(format!(
-                "invalid permission type: {kind}"
-            )));
+            return Err(Failure::arguments(format!("invalid permission type: {kind}")));
         }
     };
     let (key, range_end) = permission_range(&context, range)?;
     let client = context.client().await?;
     let request = pb::AuthRoleGrantPermissionRequest {
         name: name.into(),
-        perm: Some(Permission {
-            perm_type,
-            key,
-            range_end,
-        }),
+        perm: Some(Permission { perm_type, key, range_end }),
     };
-    let answer = client
-        .auth()
-        .role_grant_permission(request)
-        .await?
-        .into_inner();
-    context
-        .printer
-        .sentence(format!("Role {name} updated"), &answer)
+    let answer = client.auth().role_grant_permission(request).await?.into_inner();
+    context.printer.sentence(format!("Role {name} updated"), &answer)
 }
 
 fn role_grant_usage() -> Failure {
@@ -453,11 +353,7 @@ async fn role_revoke_permission(context: Context) -> Result<(), Failure> {
         key,
         range_end: range_end.clone(),
     };
-    let answer = client
-        .auth()
-        .role_revoke_permission(request)
-        .await?
-        .into_inner();
+    let answer = client.auth().role_revoke_permission(request).await?.into_inner();
     let shown = range[0].as_bytes();
     let what = match &*range_end {
         b"" => [b"key ", shown].concat(),
@@ -479,9 +375,7 @@ fn permission_range(context: &Context, arguments: &[OsString]) -> Result<(Bytes,
     let from_key = context.arguments.boolean("from-key");
     let key = arguments[0].as_bytes();
     if prefix && from_key && arguments.len() == 1 {
-        return Err(Failure::arguments(
-            "--prefix and --from-key exclude each other",
-        ));
+        return Err(Failure::arguments("--prefix and --from-key exclude each other"));
     }
     if key.is_empty() {
         // The server takes the empty prefix as the range from the smallest key on.
@@ -493,14 +387,10 @@ fn permission_range(context: &Context, arguments: &[OsString]) -> Result<(Bytes,
         (None, _, true) => Bytes::from_static(b"\0"),
         (None, ..) => Bytes::new(),
         (Some(_), true, _) => {
-            return Err(Failure::arguments(
-                "--prefix takes one key, without the end of a range",
-            ));
+            return Err(Failure::arguments("--prefix takes one key, without the end of a range"));
         }
         (Some(_), _, true) => {
-            return Err(Failure::arguments(
-                "--from-key takes one key, without the end of a range",
-            ));
+            return Err(Failure::arguments("--from-key takes one key, without the end of a range"));
         }
         (Some(end), ..) => Bytes::copy_from_slice(end.as_bytes()),
     };

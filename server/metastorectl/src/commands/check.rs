@@ -28,18 +28,10 @@ const DEVIATION_SECONDS: f64 = 0.1;
 /// Limit of the clean-up and of what follows it.
 const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
-const AUTO_COMPACT_FLAG: FlagSpec = flag(
-    "auto-compact",
-    Kind::Boolean,
-    "false",
-    "Compact the history when the check is over",
-);
-const AUTO_DEFRAG_FLAG: FlagSpec = flag(
-    "auto-defrag",
-    Kind::Boolean,
-    "false",
-    "Defragment the member when the check is over",
-);
+const AUTO_COMPACT_FLAG: FlagSpec =
+    flag("auto-compact", Kind::Boolean, "false", "Compact the history when the check is over");
+const AUTO_DEFRAG_FLAG: FlagSpec =
+    flag("auto-defrag", Kind::Boolean, "false", "Defragment the member when the check is over");
 
 pub(super) const COMMANDS: &[Command] = &[
     command(
@@ -85,10 +77,7 @@ fn load_position(load: &str) -> Result<usize, Failure> {
         "m" | "medium" => Ok(1),
         "l" | "large" => Ok(2),
         "xl" | "xLarge" => Ok(3),
-        other => Err(Failure::new(
-            ExitCode::BadFeature,
-            format!("unknown load option {other}"),
-        )),
+        other => Err(Failure::new(ExitCode::BadFeature, format!("unknown load option {other}"))),
     }
 }
 
@@ -107,11 +96,7 @@ impl Report {
     fn deviation(&self) -> f64 {
         let count = self.seconds.len().max(1) as f64;
         let mean = self.seconds.iter().sum::<f64>() / count;
-        let squares: f64 = self
-            .seconds
-            .iter()
-            .map(|seconds| (seconds - mean).powi(2))
-            .sum();
+        let squares: f64 = self.seconds.iter().map(|seconds| (seconds - mean).powi(2)).sum();
         (squares / count).sqrt()
     }
 
@@ -182,19 +167,13 @@ async fn write_all(
             tokio::spawn(async move {
                 while let Some(key) = next.recv().await {
                     let started = Instant::now();
-                    let request = pb::PutRequest {
-                        key,
-                        value: value.clone(),
-                        ..Default::default()
-                    };
+                    let request =
+                        pb::PutRequest { key, value: value.clone(), ..Default::default() };
                     let result = client.kv().put(request).await;
                     let mut report = report.lock();
                     report.seconds.push(started.elapsed().as_secs_f64());
                     if let Err(status) = result {
-                        *report
-                            .errors
-                            .entry(status.message().to_owned())
-                            .or_default() += 1;
+                        *report.errors.entry(status.message().to_owned()).or_default() += 1;
                     }
                 }
             })
@@ -312,34 +291,23 @@ async fn clean_up(context: &Context, client: &Client, prefix: &Bytes) -> Result<
     let answer = match patient.within(patient.kv().delete_range(request)).await {
         Ok(answer) => answer,
         Err(failure) => {
-            say(format!(
-                "FAIL: Cleanup failed during key deletion: ERROR({})",
-                failure.message
-            ));
+            say(format!("FAIL: Cleanup failed during key deletion: ERROR({})", failure.message));
             return Ok(());
         }
     };
     if context.arguments.boolean("auto-compact") {
         let revision = answer.header.as_ref().map_or(0, |header| header.revision);
         say(format!("Compacting with revision {revision}"));
-        let request = pb::CompactionRequest {
-            revision,
-            physical: true,
-        };
+        let request = pb::CompactionRequest { revision, physical: true };
         patient.within(patient.kv().compact(request)).await?;
         say(format!("Compacted with revision {revision}"));
     }
     if context.arguments.boolean("auto-defrag") {
         for endpoint in &context.options.endpoints {
             say(format!("Defragmenting {}", quote(endpoint.as_bytes())));
-            let each = Client::connect(&context.options.at(endpoint))
-                .await?
-                .patient(CLEAN_UP_TIMEOUT);
-            each.within(
-                each.maintenance()
-                    .defragment(pb::DefragmentRequest::default()),
-            )
-            .await?;
+            let each =
+                Client::connect(&context.options.at(endpoint)).await?.patient(CLEAN_UP_TIMEOUT);
+            each.within(each.maintenance().defragment(pb::DefragmentRequest::default())).await?;
             say(format!("Defragmented {}", quote(endpoint.as_bytes())));
         }
     }
@@ -347,12 +315,8 @@ async fn clean_up(context: &Context, client: &Client, prefix: &Bytes) -> Result<
 }
 
 async fn datascale(context: Context) -> Result<(), Failure> {
-    const LOADS: [(usize, usize); 4] = [
-        (10_000, 50),
-        (100_000, 200),
-        (1_000_000, 500),
-        (3_000_000, 1000),
-    ];
+    const LOADS: [(usize, usize); 4] =
+        [(10_000, 50), (100_000, 200), (1_000_000, 500), (3_000_000, 1000)];
     const PAIR_BYTES: usize = 1024;
     const HALF_BYTES: usize = 512;
     let (limit, client_count) = LOADS[load_position(context.arguments.text("load"))?];
@@ -367,11 +331,7 @@ async fn datascale(context: Context) -> Result<(), Failure> {
     let prefix_of_keys = prefix.clone();
     tokio::spawn(async move {
         for _ in 0..limit {
-            if keys
-                .send(random_key(&prefix_of_keys, HALF_BYTES))
-                .await
-                .is_err()
-            {
+            if keys.send(random_key(&prefix_of_keys, HALF_BYTES)).await.is_err() {
                 return;
             }
         }
@@ -409,10 +369,7 @@ async fn resident_bytes(endpoint: &str, when: &str) -> Result<f64, Failure> {
 
 /// `/metrics` over plain HTTP.
 async fn fetch_metrics(endpoint: &str) -> Option<String> {
-    let address = endpoint
-        .trim_start_matches("http://")
-        .trim_end_matches('/')
-        .to_owned();
+    let address = endpoint.trim_start_matches("http://").trim_end_matches('/').to_owned();
     let mut stream = tokio::net::TcpStream::connect(&address).await.ok()?;
     let request = format!("GET /metrics HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await.ok()?;

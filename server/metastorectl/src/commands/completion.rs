@@ -29,10 +29,7 @@ fn completion(context: &Context) -> Result<(), Failure> {
             }
         },
         several => {
-            return Err(Failure::error(format!(
-                "accepts 1 arg(s), received {}",
-                several.len()
-            )));
+            return Err(Failure::error(format!("accepts 1 arg(s), received {}", several.len())));
         }
     };
     write_stdout(script.as_bytes());
@@ -44,9 +41,7 @@ fn followers() -> BTreeMap<String, Vec<String>> {
     let mut followers: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for command in commands() {
         for length in 0..command.path.len() {
-            let words = followers
-                .entry(command.path[..length].join(" "))
-                .or_default();
+            let words = followers.entry(command.path[..length].join(" ")).or_default();
             let next = command.path[length].to_owned();
             if !words.contains(&next) {
                 words.push(next);
@@ -69,11 +64,7 @@ fn bash() -> String {
          local choices=\"\"\n  case \"$words\" in\n",
     );
     for (words, choices) in followers() {
-        let _ = writeln!(
-            script,
-            "    \"{words}\") choices=\"{}\" ;;",
-            choices.join(" ")
-        );
+        let _ = writeln!(script, "    \"{words}\") choices=\"{}\" ;;", choices.join(" "));
     }
     script.push_str(
         "  esac\n  COMPREPLY=($(compgen -W \"$choices\" -- \"${COMP_WORDS[COMP_CWORD]}\"))\n}\n\
@@ -130,10 +121,8 @@ fn fish() -> String {
         };
         let last = command.path.last().copied().unwrap_or_default();
         let help = command.help.replace('\'', "\\'");
-        let _ = writeln!(
-            script,
-            "complete -c metastorectl -f -n {condition} -a {last} -d '{help}'"
-        );
+        let _ =
+            writeln!(script, "complete -c metastorectl -f -n {condition} -a {last} -d '{help}'");
         for flag in command.flags {
             let help = flag.help.replace('\'', "\\'");
             let _ = writeln!(
@@ -145,11 +134,7 @@ fn fish() -> String {
     }
     for flag in GLOBAL_FLAGS {
         let help = flag.help.replace('\'', "\\'");
-        let _ = writeln!(
-            script,
-            "complete -c metastorectl -l {} -d '{help}'",
-            flag.name
-        );
+        let _ = writeln!(script, "complete -c metastorectl -l {} -d '{help}'", flag.name);
     }
     script
 }

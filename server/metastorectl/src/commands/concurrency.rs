@@ -42,13 +42,8 @@ pub(super) const COMMANDS: &[Command] = &[
         &["elect"],
         "<election-name> [proposal]",
         "Stand for election, and lead until the program is interrupted",
-        &[flag(
-            "listen",
-            Kind::Boolean,
-            "false",
-            "Show the leader, and every new leader",
-        )
-        .short('l')],
+        &[flag("listen", Kind::Boolean, "false", "Show the leader, and every new leader")
+            .short('l')],
         |context| Box::pin(elect(context)),
     ),
 ];
@@ -72,11 +67,7 @@ impl Session {
             // It says nothing that could fail.
             let _ = renew_until_gone(&client, lease.id, since, life, |_| Ok(())).await;
         });
-        Ok(Self {
-            lease: lease.id,
-            renewing,
-            lost,
-        })
+        Ok(Self { lease: lease.id, renewing, lost })
     }
 
     /// Does something that needs the lease, for as long as there is one.
@@ -158,9 +149,7 @@ async fn enlist(
             ..Default::default()
         })),
     };
-    let owner = pb::RequestOp {
-        request: Some(Request::RequestRange(first_created(prefix))),
-    };
+    let owner = pb::RequestOp { request: Some(Request::RequestRange(first_created(prefix))) };
     let request = pb::TxnRequest {
         compare: vec![created_at(&key, 0)],
         success: vec![put, owner.clone()],
@@ -169,17 +158,13 @@ async fn enlist(
     let answer = client.kv().txn(request).await?.into_inner();
     let header_revision = answer.header.as_ref().map_or(0, |header| header.revision);
     let create_revision = match answer.responses.first().and_then(|op| op.response.as_ref()) {
-        Some(pb::response_op::Response::ResponseRange(range)) => {
-            range.kvs.first().map_or(header_revision, |pair| {
-                crate::output::decode_pair(pair).create_revision
-            })
-        }
+        Some(pb::response_op::Response::ResponseRange(range)) => range
+            .kvs
+            .first()
+            .map_or(header_revision, |pair| crate::output::decode_pair(pair).create_revision),
         _ => header_revision,
     };
-    Ok(Candidate {
-        key,
-        create_revision,
-    })
+    Ok(Candidate { key, create_revision })
 }
 
 /// Waits until all keys below the prefix that are older than `revision` are gone.
@@ -210,12 +195,8 @@ fn watch_key(
     range_end: Bytes,
     start_revision: i64,
 ) -> Watch {
-    let create = pb::WatchCreateRequest {
-        key: key.into(),
-        range_end,
-        start_revision,
-        ..Default::default()
-    };
+    let create =
+        pb::WatchCreateRequest { key: key.into(), range_end, start_revision, ..Default::default() };
     Watch::new(client, create)
 }
 
@@ -231,10 +212,7 @@ async fn wait_for_deletion(client: &Client, key: Bytes, from: i64) -> Result<(),
 }
 
 async fn delete(client: &Client, key: &Bytes) -> Result<(), Failure> {
-    let request = pb::DeleteRangeRequest {
-        key: key.clone(),
-        ..Default::default()
-    };
+    let request = pb::DeleteRangeRequest { key: key.clone(), ..Default::default() };
     client.kv().delete_range(request).await?;
     Ok(())
 }
@@ -268,10 +246,7 @@ async fn take(
         let _ = delete(client, &candidate.key).await;
         return Err(failure);
     }
-    let request = pb::RangeRequest {
-        key: candidate.key,
-        ..Default::default()
-    };
+    let request = pb::RangeRequest { key: candidate.key, ..Default::default() };
     let answer = client.kv().range(request).await?.into_inner();
     match answer.kvs.is_empty() {
         true => Err(Failure::error("mutex: session is expired")),
@@ -287,9 +262,7 @@ async fn hold(
     name: &OsStr,
     value: &OsStr,
 ) -> Result<(), Failure> {
-    let held = session
-        .during(take(client, name, value, session.lease))
-        .await?;
+    let held = session.during(take(client, name, value, session.lease)).await?;
     context.printer.range(&held)?;
     session.during(interrupted()).await?;
     session.during(delete(client, &own_key(&held))).await
@@ -303,9 +276,7 @@ fn own_key(held: &pb::RangeResponse) -> Bytes {
 
 async fn lock(context: Context) -> Result<(), Failure> {
     let [name, exec @ ..] = context.arguments.positional.as_slice() else {
-        return Err(Failure::arguments(
-            "usage: lock <lockname> [exec-command arg1 arg2 ...]",
-        ));
+        return Err(Failure::arguments("usage: lock <lockname> [exec-command arg1 arg2 ...]"));
     };
     let client = context.client().await?;
     let ttl = context.arguments.number("ttl");
@@ -384,11 +355,7 @@ async fn observe(context: &Context, name: &OsStr) -> Result<(), Failure> {
     let client = context.client().await?;
     let prefix = prefix_of(name);
     loop {
-        let answer = client
-            .kv()
-            .range(first_created(&prefix))
-            .await?
-            .into_inner();
+        let answer = client.kv().range(first_created(&prefix)).await?.into_inner();
         let revision = answer.header.as_ref().map_or(0, |header| header.revision);
         let Some(leader) = answer.kvs.first().map(crate::output::decode_pair) else {
             let end = prefix_end(&prefix);

@@ -63,24 +63,15 @@ pub(super) async fn endpoints(context: &Context) -> Result<Vec<String>, Failure>
     }
     let client = context.client().await?;
     let request = pb::MemberListRequest { linearizable: true };
-    let answer = client
-        .within(client.cluster().member_list(request))
-        .await
-        .map_err(|failure| {
-            Failure::error(format!("cannot list the members: {}", failure.message))
-        })?;
-    Ok(answer
-        .members
-        .into_iter()
-        .flat_map(|member| member.client_ur_ls)
-        .collect())
+    let answer = client.within(client.cluster().member_list(request)).await.map_err(|failure| {
+        Failure::error(format!("cannot list the members: {}", failure.message))
+    })?;
+    Ok(answer.members.into_iter().flat_map(|member| member.client_ur_ls).collect())
 }
 
 async fn health(context: Context) -> Result<(), Failure> {
     let endpoints = endpoints(&context).await?;
-    let checks = endpoints
-        .iter()
-        .map(|endpoint| check_health(endpoint, &context.options));
+    let checks = endpoints.iter().map(|endpoint| check_health(endpoint, &context.options));
     let checked = join_all(checks).await;
     context.printer.endpoint_health(&checked)?;
     if checked.iter().any(|health| !health.error.is_empty()) {
@@ -90,11 +81,8 @@ async fn health(context: Context) -> Result<(), Failure> {
 }
 
 async fn check_health(endpoint: &str, options: &ClientOptions) -> EndpointHealth {
-    let mut health = EndpointHealth {
-        endpoint: endpoint.to_owned(),
-        took: String::new(),
-        error: String::new(),
-    };
+    let mut health =
+        EndpointHealth { endpoint: endpoint.to_owned(), took: String::new(), error: String::new() };
     let client = match Client::connect(&options.at(endpoint)).await {
         Ok(client) => client,
         Err(failure) => {
@@ -103,10 +91,7 @@ async fn check_health(endpoint: &str, options: &ClientOptions) -> EndpointHealth
         }
     };
     let started = Instant::now();
-    let request = pb::RangeRequest {
-        key: "health".into(),
-        ..Default::default()
-    };
+    let request = pb::RangeRequest { key: "health".into(), ..Default::default() };
     let read = client.within(client.kv().range(request)).await;
     health.took = format_duration(i64::try_from(started.elapsed().as_nanos()).unwrap_or(i64::MAX));
     match read {
@@ -118,17 +103,12 @@ async fn check_health(endpoint: &str, options: &ClientOptions) -> EndpointHealth
             return health;
         }
     }
-    let alarms = client
-        .within(client.maintenance().alarm(pb::AlarmRequest::default()))
-        .await;
+    let alarms = client.within(client.maintenance().alarm(pb::AlarmRequest::default())).await;
     health.error = match alarms {
         Ok(answer) if answer.alarms.is_empty() => String::new(),
         Ok(answer) => {
-            let names: String = answer
-                .alarms
-                .iter()
-                .map(|alarm| format!("{} ", alarm_name(alarm.alarm)))
-                .collect();
+            let names: String =
+                answer.alarms.iter().map(|alarm| format!("{} ", alarm_name(alarm.alarm))).collect();
             format!("Active Alarm(s): {names}")
         }
         Err(_) => "Unable to fetch the alarm list".to_owned(),
@@ -143,9 +123,7 @@ async fn status(context: Context) -> Result<(), Failure> {
         let client = Client::connect(&context.options.at(&endpoint)).await;
         let answer = match client {
             Ok(client) => {
-                client
-                    .within(client.maintenance().status(pb::StatusRequest::default()))
-                    .await
+                client.within(client.maintenance().status(pb::StatusRequest::default())).await
             }
             Err(failure) => Err(failure),
         };
@@ -174,10 +152,7 @@ async fn hash_kv(context: Context) -> Result<(), Failure> {
         match client.maintenance().hash_kv(request).await {
             Ok(answer) => answers.push((endpoint, answer.into_inner())),
             Err(status) => {
-                eprintln!(
-                    "cannot get the hash of {endpoint}: {}",
-                    status_text(&status)
-                );
+                eprintln!("cannot get the hash of {endpoint}: {}", status_text(&status));
                 last_failure = Some(Failure::from(status));
             }
         }

@@ -27,18 +27,8 @@ pub(super) const COMMANDS: &[Command] = &[
         "",
         "Take the place of the followed cluster. Writes wait for a moment",
         &[
-            flag(
-                "dry-run",
-                Kind::Boolean,
-                "false",
-                "Only show what would prevent it",
-            ),
-            flag(
-                "pause-max",
-                Kind::Duration,
-                "2s",
-                "Cancel if writes have to wait longer",
-            ),
+            flag("dry-run", Kind::Boolean, "false", "Only show what would prevent it"),
+            flag("pause-max", Kind::Duration, "2s", "Cancel if writes have to wait longer"),
             flag(
                 "accept-data-loss",
                 Kind::Boolean,
@@ -58,12 +48,7 @@ pub(super) const COMMANDS: &[Command] = &[
         &["give-back"],
         "",
         "Make a new etcd authoritative that was restored from a snapshot of this cluster. Writes wait for a moment",
-        &[flag(
-            "pause-max",
-            Kind::Duration,
-            "2s",
-            "Cancel if writes have to wait longer",
-        )],
+        &[flag("pause-max", Kind::Duration, "2s", "Cancel if writes have to wait longer")],
         |context| Box::pin(give_back(context)),
     ),
 ];
@@ -71,19 +56,12 @@ pub(super) const COMMANDS: &[Command] = &[
 /// A connection to the leader, wherever `--endpoints` lead.
 async fn leader(context: &Context) -> Result<Client, Failure> {
     let client = context.client().await?;
-    let status = client
-        .within(client.maintenance().status(pb::StatusRequest::default()))
-        .await?;
+    let status = client.within(client.maintenance().status(pb::StatusRequest::default())).await?;
     if status.header.map(|header| header.member_id) == Some(status.leader) {
         return Ok(client);
     }
-    let members = client
-        .within(
-            client
-                .cluster()
-                .member_list(pb::MemberListRequest::default()),
-        )
-        .await?;
+    let members =
+        client.within(client.cluster().member_list(pb::MemberListRequest::default())).await?;
     let mut members = members.members.into_iter();
     let leader = members.find(|member| member.id == status.leader);
     match leader.and_then(|leader| leader.client_ur_ls.into_iter().next()) {
@@ -94,13 +72,8 @@ async fn leader(context: &Context) -> Result<Client, Failure> {
 
 async fn status(context: Context) -> Result<(), Failure> {
     let client = leader(&context).await?;
-    let answer = client
-        .within(
-            client
-                .follow()
-                .follow_status(FollowStatusRequest::default()),
-        )
-        .await?;
+    let answer =
+        client.within(client.follow().follow_status(FollowStatusRequest::default())).await?;
     let revision = answer.header.as_ref().map_or(0, |header| header.revision);
     let mut text = match answer.stage.as_str() {
         "" | "alone" if answer.last_revision == 0 => "this cluster follows no other one".to_owned(),
@@ -128,11 +101,7 @@ async fn status(context: Context) -> Result<(), Failure> {
     for obstacle in &answer.obstacles {
         text += &format!("\nproblem: {obstacle}");
     }
-    let obstacles: Vec<String> = answer
-        .obstacles
-        .iter()
-        .map(|text| json::string(text))
-        .collect();
+    let obstacles: Vec<String> = answer.obstacles.iter().map(|text| json::string(text)).collect();
     let json = json::response(answer.header.as_ref())
         .text("stage", &answer.stage)
         .number("sourceRevision", answer.source_revision)
@@ -152,10 +121,7 @@ async fn take_over(context: Context) -> Result<(), Failure> {
     let accept_direct_writers = context.arguments.boolean("accept-direct-writers");
     if context.arguments.boolean("dry-run") {
         // Comparing large histories takes longer than other commands.
-        let request = FollowStatusRequest {
-            check: true,
-            accept_direct_writers,
-        };
+        let request = FollowStatusRequest { check: true, accept_direct_writers };
         let answer = client.follow().follow_status(request).await?.into_inner();
         if !answer.obstacles.is_empty() {
             return Err(Failure::error(answer.obstacles.join("; ")));
@@ -194,15 +160,9 @@ async fn give_back(context: Context) -> Result<(), Failure> {
         let url = member.client_ur_ls.first();
         let url =
             url.ok_or_else(|| Failure::error(format!("{} has no client URL", member.name)))?;
-        wait_for_source(
-            &member.name,
-            &Client::connect(&context.options.at(url)).await?,
-        )
-        .await?;
+        wait_for_source(&member.name, &Client::connect(&context.options.at(url)).await?).await?;
     }
-    let request = GiveBackRequest {
-        pause_max_milliseconds: pause_max_milliseconds(&context),
-    };
+    let request = GiveBackRequest { pause_max_milliseconds: pause_max_milliseconds(&context) };
     let answer = client.follow().give_back(request).await?.into_inner();
     let pause = pause_text(answer.pause_microseconds);
     let json = json::response(answer.header.as_ref())
@@ -221,19 +181,14 @@ async fn give_back(context: Context) -> Result<(), Failure> {
 async fn wait_for_source(name: &str, member: &Client) -> Result<(), Failure> {
     let mut has_said = false;
     loop {
-        let request = FollowStatusRequest {
-            check: true,
-            ..FollowStatusRequest::default()
-        };
+        let request = FollowStatusRequest { check: true, ..FollowStatusRequest::default() };
         let answer = member.follow().follow_status(request).await?.into_inner();
         if answer.source_revision > 0 {
             return Ok(());
         }
         // Other obstacles to a take-over do not matter here.
-        if let Some(problem) = answer
-            .obstacles
-            .iter()
-            .find(|text| text.contains("--follow-endpoints"))
+        if let Some(problem) =
+            answer.obstacles.iter().find(|text| text.contains("--follow-endpoints"))
         {
             return Err(Failure::error(format!("{name}: {problem}")));
         }

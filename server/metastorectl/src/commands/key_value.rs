@@ -26,12 +26,7 @@ pub(super) const GET_FLAGS: &[FlagSpec] = &[
         "l",
         "l: the newest value, which the leader confirms. s: what the member has, faster but perhaps older",
     ),
-    flag(
-        "order",
-        Kind::Text,
-        "",
-        "ASCEND or DESCEND. Empty: ascending",
-    ),
+    flag("order", Kind::Text, "", "ASCEND or DESCEND. Empty: ascending"),
     flag(
         "sort-by",
         Kind::Text,
@@ -39,42 +34,17 @@ pub(super) const GET_FLAGS: &[FlagSpec] = &[
         "What to sort by: KEY, VALUE, VERSION, or the revision of CREATE or MODIFY. Empty: the key",
     ),
     flag("limit", Kind::Signed, "0", "Most keys to show. 0: all"),
-    flag(
-        "prefix",
-        Kind::Boolean,
-        "false",
-        "Read all keys that begin with <key>",
-    ),
+    flag("prefix", Kind::Boolean, "false", "Read all keys that begin with <key>"),
     flag(
         "from-key",
         Kind::Boolean,
         "false",
         "Read <key> and all keys behind it, in the order of their bytes",
     ),
-    flag(
-        "rev",
-        Kind::Signed,
-        "0",
-        "Read the store as it was at this revision. 0: as it is now",
-    ),
-    flag(
-        "keys-only",
-        Kind::Boolean,
-        "false",
-        "Show keys without values",
-    ),
-    flag(
-        "count-only",
-        Kind::Boolean,
-        "false",
-        "Show only how many keys there are; with -w fields",
-    ),
-    flag(
-        "print-value-only",
-        Kind::Boolean,
-        "false",
-        "Show values without keys; with -w simple",
-    ),
+    flag("rev", Kind::Signed, "0", "Read the store as it was at this revision. 0: as it is now"),
+    flag("keys-only", Kind::Boolean, "false", "Show keys without values"),
+    flag("count-only", Kind::Boolean, "false", "Show only how many keys there are; with -w fields"),
+    flag("print-value-only", Kind::Boolean, "false", "Show values without keys; with -w simple"),
     flag(
         "min-create-rev",
         Kind::Signed,
@@ -114,33 +84,13 @@ pub(super) const PUT_FLAGS: &[FlagSpec] = &[
         "0",
         "Lease with which the key ends, in hexadecimal. 0: the key stays",
     ),
-    flag(
-        "prev-kv",
-        Kind::Boolean,
-        "false",
-        "Show the value that is overwritten",
-    ),
-    flag(
-        "ignore-value",
-        Kind::Boolean,
-        "false",
-        "Keep the value, to change only the lease",
-    ),
-    flag(
-        "ignore-lease",
-        Kind::Boolean,
-        "false",
-        "Keep the lease, to change only the value",
-    ),
+    flag("prev-kv", Kind::Boolean, "false", "Show the value that is overwritten"),
+    flag("ignore-value", Kind::Boolean, "false", "Keep the value, to change only the lease"),
+    flag("ignore-lease", Kind::Boolean, "false", "Keep the lease, to change only the value"),
 ];
 
 pub(super) const DEL_FLAGS: &[FlagSpec] = &[
-    flag(
-        "prefix",
-        Kind::Boolean,
-        "false",
-        "Delete all keys that begin with <key>",
-    ),
+    flag("prefix", Kind::Boolean, "false", "Delete all keys that begin with <key>"),
     flag("prev-kv", Kind::Boolean, "false", "Show what is deleted"),
     flag(
         "from-key",
@@ -200,10 +150,9 @@ pub(super) fn is_serializable(consistency: &str) -> Result<bool, Failure> {
     match consistency {
         "s" => Ok(true),
         "l" => Ok(false),
-        other => Err(Failure::new(
-            ExitCode::BadFeature,
-            format!("unknown consistency flag {other:?}"),
-        )),
+        other => {
+            Err(Failure::new(ExitCode::BadFeature, format!("unknown consistency flag {other:?}")))
+        }
     }
 }
 
@@ -221,27 +170,18 @@ pub(super) fn get_request(arguments: &Arguments) -> Result<pb::RangeRequest, Fai
         return Err(Failure::arguments(BOTH_PREFIX_AND_FROM_KEY));
     }
     if arguments.boolean("keys-only") && arguments.boolean("count-only") {
-        return Err(Failure::arguments(
-            "--keys-only and --count-only exclude each other",
-        ));
+        return Err(Failure::arguments("--keys-only and --count-only exclude each other"));
     }
     let serializable = is_serializable(arguments.text("consistency"))?;
     let end = arguments.positional.get(1);
     if end.is_some() && (prefix || from_key) {
         return Err(Failure::arguments(TOO_MANY_FOR_PREFIX));
     }
-    let (key, range_end) = keys::range(
-        key.as_bytes(),
-        end.map(|end| end.as_bytes()),
-        prefix,
-        from_key,
-    );
+    let (key, range_end) =
+        keys::range(key.as_bytes(), end.map(|end| end.as_bytes()), prefix, from_key);
     let (sort_target, sort_order) = sorting(arguments.text("sort-by"), arguments.text("order"))?;
     let bound = |name: &str| arguments.number(name).max(0);
-    for (low, high) in [
-        ("min-create-rev", "max-create-rev"),
-        ("min-mod-rev", "max-mod-rev"),
-    ] {
+    for (low, high) in [("min-create-rev", "max-create-rev"), ("min-mod-rev", "max-mod-rev")] {
         if bound(high) > 0 && bound(low) > bound(high) {
             return Err(Failure::new(
                 ExitCode::BadFeature,
@@ -274,10 +214,7 @@ fn sorting(target: &str, order: &str) -> Result<(i32, i32), Failure> {
         "ASCEND" => SortOrder::Ascend,
         "DESCEND" => SortOrder::Descend,
         _ => {
-            return Err(Failure::new(
-                ExitCode::BadFeature,
-                format!("bad sort order {order}"),
-            ));
+            return Err(Failure::new(ExitCode::BadFeature, format!("bad sort order {order}")));
         }
     };
     let sort_target = match target.to_uppercase().as_str() {
@@ -287,10 +224,7 @@ fn sorting(target: &str, order: &str) -> Result<(i32, i32), Failure> {
         "VALUE" => SortTarget::Value,
         "VERSION" => SortTarget::Version,
         _ => {
-            return Err(Failure::new(
-                ExitCode::BadFeature,
-                format!("bad sort target {target}"),
-            ));
+            return Err(Failure::new(ExitCode::BadFeature, format!("bad sort target {target}")));
         }
     };
     // As clientv3: ascending keys are the order anyway.
@@ -313,9 +247,7 @@ async fn get(mut context: Context) -> Result<(), Failure> {
     }
     if context.arguments.boolean("print-value-only") {
         if context.printer.format != Format::Simple {
-            return Err(Failure::arguments(
-                "--print-value-only needs --write-out=simple",
-            ));
+            return Err(Failure::arguments("--print-value-only needs --write-out=simple"));
         }
         context.printer.value_only = true;
     }
@@ -352,9 +284,7 @@ pub(super) fn put_request(arguments: &Arguments) -> Result<pb::PutRequest, Failu
     };
     let ignore_value = arguments.boolean("ignore-value");
     if ignore_value && arguments.positional.len() > 1 {
-        return Err(Failure::arguments(
-            "--ignore-value takes a key without a value",
-        ));
+        return Err(Failure::arguments("--ignore-value takes a key without a value"));
     }
     let value = match ignore_value {
         true => Vec::new(),
@@ -398,17 +328,9 @@ pub(super) fn del_request(arguments: &Arguments) -> Result<pb::DeleteRangeReques
     if end.is_some() && (prefix || from_key) {
         return Err(Failure::arguments(TOO_MANY_FOR_PREFIX));
     }
-    let (key, range_end) = keys::range(
-        key.as_bytes(),
-        end.map(|end| end.as_bytes()),
-        prefix,
-        from_key,
-    );
-    Ok(pb::DeleteRangeRequest {
-        key,
-        range_end,
-        prev_kv: arguments.boolean("prev-kv"),
-    })
+    let (key, range_end) =
+        keys::range(key.as_bytes(), end.map(|end| end.as_bytes()), prefix, from_key);
+    Ok(pb::DeleteRangeRequest { key, range_end, prev_kv: arguments.boolean("prev-kv") })
 }
 
 async fn del(context: Context) -> Result<(), Failure> {
@@ -430,19 +352,14 @@ async fn del(context: Context) -> Result<(), Failure> {
 
 async fn compaction(context: Context) -> Result<(), Failure> {
     let [revision] = context.arguments.positional.as_slice() else {
-        return Err(Failure::arguments(
-            "compaction needs one argument: the revision",
-        ));
+        return Err(Failure::arguments("compaction needs one argument: the revision"));
     };
     let revision = revision.to_string_lossy();
-    let revision: i64 = revision
-        .parse()
-        .map_err(|error| Failure::error(format!("{revision:?}: {error}")))?;
+    let revision: i64 =
+        revision.parse().map_err(|error| Failure::error(format!("{revision:?}: {error}")))?;
     let client = context.client().await?;
-    let request = pb::CompactionRequest {
-        revision,
-        physical: context.arguments.boolean("physical"),
-    };
+    let request =
+        pb::CompactionRequest { revision, physical: context.arguments.boolean("physical") };
     client.within(client.kv().compact(request)).await?;
     say(format!("compacted revision {revision}"));
     Ok(())

@@ -35,17 +35,10 @@ pub(super) const COMMANDS: &[Command] = &[
         &["lease", "timetolive"],
         "<leaseID> [options]",
         "Show the remaining time to live of a lease",
-        &[flag(
-            "keys",
-            Kind::Boolean,
-            "false",
-            "Also show the keys of the lease",
-        )],
+        &[flag("keys", Kind::Boolean, "false", "Also show the keys of the lease")],
         |context| Box::pin(time_to_live(context)),
     ),
-    command(&["lease", "list"], "", "List the leases", &[], |context| {
-        Box::pin(list(context))
-    }),
+    command(&["lease", "list"], "", "List the leases", &[], |context| Box::pin(list(context))),
     command(
         &["lease", "keep-alive"],
         "[options] <leaseID>",
@@ -74,55 +67,36 @@ fn bad_connection(status: tonic::Status) -> Failure {
 }
 
 async fn grant(context: Context) -> Result<(), Failure> {
-    let ttl = only_argument(
-        &context,
-        "lease grant needs one argument: the seconds to live",
-    )?
-    .parse()
-    .map_err(|error| Failure::arguments(format!("bad TTL ({error})")))?;
+    let ttl = only_argument(&context, "lease grant needs one argument: the seconds to live")?
+        .parse()
+        .map_err(|error| Failure::arguments(format!("bad TTL ({error})")))?;
     let client = context.client().await?;
     let request = pb::LeaseGrantRequest { ttl, id: 0 };
-    let answer = client
-        .within(client.lease().lease_grant(request))
-        .await
-        .map_err(|failure| {
-            Failure::error(format!("failed to grant lease ({})", failure.message))
-        })?;
+    let answer = client.within(client.lease().lease_grant(request)).await.map_err(|failure| {
+        Failure::error(format!("failed to grant lease ({})", failure.message))
+    })?;
     context.printer.lease_grant(&answer)
 }
 
 async fn revoke(context: Context) -> Result<(), Failure> {
-    let id = parse_id(&only_argument(
-        &context,
-        "lease revoke needs one argument: the lease's id",
-    )?)?;
+    let id =
+        parse_id(&only_argument(&context, "lease revoke needs one argument: the lease's id")?)?;
     let client = context.client().await?;
     let request = pb::LeaseRevokeRequest { id };
-    let answer = client
-        .within(client.lease().lease_revoke(request))
-        .await
-        .map_err(|failure| {
-            Failure::error(format!("failed to revoke lease ({})", failure.message))
-        })?;
-    context
-        .printer
-        .lease_revoke(&format!("lease {id:016x} revoked"), &answer)
+    let answer = client.within(client.lease().lease_revoke(request)).await.map_err(|failure| {
+        Failure::error(format!("failed to revoke lease ({})", failure.message))
+    })?;
+    context.printer.lease_revoke(&format!("lease {id:016x} revoked"), &answer)
 }
 
 async fn time_to_live(context: Context) -> Result<(), Failure> {
-    let id = parse_id(&only_argument(
-        &context,
-        "lease timetolive needs one argument: the lease's id",
-    )?)?;
+    let id =
+        parse_id(&only_argument(&context, "lease timetolive needs one argument: the lease's id")?)?;
     let keys = context.arguments.boolean("keys");
     let client = context.client().await?;
     let request = pb::LeaseTimeToLiveRequest { id, keys };
-    let answer = client
-        .lease()
-        .lease_time_to_live(request)
-        .await
-        .map_err(bad_connection)?
-        .into_inner();
+    let answer =
+        client.lease().lease_time_to_live(request).await.map_err(bad_connection)?.into_inner();
     context.printer.lease_time_to_live(&answer, keys)
 }
 
@@ -138,10 +112,8 @@ async fn list(context: Context) -> Result<(), Failure> {
 }
 
 async fn keep_alive(context: Context) -> Result<(), Failure> {
-    let id = parse_id(&only_argument(
-        &context,
-        "lease keep-alive needs one argument: the lease's id",
-    )?)?;
+    let id =
+        parse_id(&only_argument(&context, "lease keep-alive needs one argument: the lease's id")?)?;
     let client = context.client().await?;
     if context.arguments.boolean("once") {
         let answer = client.endpoints.renew_lease(id, client.command_timeout);

@@ -65,37 +65,18 @@ pub(super) const COMMANDS: &[Command] = &[
         "<TARGET_VERSION>",
         "Check whether the cluster can be downgraded to an older version",
         &[],
-        |context| {
-            Box::pin(downgrade(
-                context,
-                pb::downgrade_request::DowngradeAction::Validate,
-            ))
-        },
+        |context| Box::pin(downgrade(context, pb::downgrade_request::DowngradeAction::Validate)),
     ),
     command(
         &["downgrade", "enable"],
         "<TARGET_VERSION>",
         "Prepare the cluster for members of an older version, one minor version back",
         &[],
-        |context| {
-            Box::pin(downgrade(
-                context,
-                pb::downgrade_request::DowngradeAction::Enable,
-            ))
-        },
+        |context| Box::pin(downgrade(context, pb::downgrade_request::DowngradeAction::Enable)),
     ),
-    command(
-        &["downgrade", "cancel"],
-        "",
-        "End such a preparation",
-        &[],
-        |context| {
-            Box::pin(downgrade(
-                context,
-                pb::downgrade_request::DowngradeAction::Cancel,
-            ))
-        },
-    ),
+    command(&["downgrade", "cancel"], "", "End such a preparation", &[], |context| {
+        Box::pin(downgrade(context, pb::downgrade_request::DowngradeAction::Cancel))
+    }),
 ];
 
 async fn alarms(context: Context, action: pb::alarm_request::AlarmAction) -> Result<(), Failure> {
@@ -104,17 +85,11 @@ async fn alarms(context: Context, action: pb::alarm_request::AlarmAction) -> Res
         _ => "disarm",
     };
     if context.argument_count() != 0 {
-        return Err(Failure::arguments(format!(
-            "alarm {name} takes no arguments"
-        )));
+        return Err(Failure::arguments(format!("alarm {name} takes no arguments")));
     }
     let client = context.client().await?;
     let call = async |action: pb::alarm_request::AlarmAction, member_id, alarm| {
-        let request = pb::AlarmRequest {
-            action: action as i32,
-            member_id,
-            alarm,
-        };
+        let request = pb::AlarmRequest { action: action as i32, member_id, alarm };
         client.within(client.maintenance().alarm(request)).await
     };
     let listed = call(pb::alarm_request::AlarmAction::Get, 0, 0).await?;
@@ -135,18 +110,11 @@ async fn defrag(context: Context) -> Result<(), Failure> {
     for endpoint in endpoints(&context).await? {
         let client = Client::connect(&context.options.at(&endpoint)).await?;
         let started = Instant::now();
-        let answer = client
-            .within(
-                client
-                    .maintenance()
-                    .defragment(pb::DefragmentRequest::default()),
-            )
-            .await;
+        let answer =
+            client.within(client.maintenance().defragment(pb::DefragmentRequest::default())).await;
         let took = format_duration(i64::try_from(started.elapsed().as_nanos()).unwrap_or(i64::MAX));
         match answer {
-            Ok(_) => say(format!(
-                "Finished defragmenting etcd member[{endpoint}]. took {took}"
-            )),
+            Ok(_) => say(format!("Finished defragmenting etcd member[{endpoint}]. took {took}")),
             Err(failure) => {
                 failed = true;
                 eprintln!(
@@ -172,20 +140,14 @@ async fn move_leader(context: Context) -> Result<(), Failure> {
         .map_err(|error| Failure::arguments(format!("{target:?}: {error}")))?;
     for endpoint in &context.options.endpoints {
         let client = Client::connect(&context.options.at(endpoint)).await?;
-        let status = client
-            .within(client.maintenance().status(pb::StatusRequest::default()))
-            .await?;
+        let status =
+            client.within(client.maintenance().status(pb::StatusRequest::default())).await?;
         let member = status.header.as_ref().map_or(0, |header| header.member_id);
         if member != status.leader {
             continue;
         }
-        let request = pb::MoveLeaderRequest {
-            target_id,
-            ..Default::default()
-        };
-        let answer = client
-            .within(client.maintenance().move_leader(request))
-            .await?;
+        let request = pb::MoveLeaderRequest { target_id, ..Default::default() };
+        let answer = client.within(client.maintenance().move_leader(request)).await?;
         let json = json::response(answer.header.as_ref()).end();
         let sentence = format!("Leadership transferred from {member:x} to {target_id:x}");
         return context.printer.plain(&sentence, &answer, json);
@@ -213,9 +175,7 @@ impl Drop for PartFile {
 
 async fn save_snapshot(context: Context) -> Result<(), Failure> {
     let [path] = context.arguments.positional.as_slice() else {
-        return Err(Failure::arguments(
-            "snapshot save needs one argument: the file",
-        ));
+        return Err(Failure::arguments("snapshot save needs one argument: the file"));
     };
     if context.options.endpoints.len() != 1 {
         return Err(Failure::new(
@@ -248,10 +208,7 @@ async fn save_snapshot(context: Context) -> Result<(), Failure> {
 async fn save_stream(client: &Client, path: &Path) -> Result<String, Failure> {
     let mut part_path = path.as_os_str().to_owned();
     part_path.push(".part");
-    let mut part = PartFile {
-        path: part_path.into(),
-        kept: false,
-    };
+    let mut part = PartFile { path: part_path.into(), kept: false };
     let describe = |error: std::io::Error| {
         Failure::new(
             ExitCode::InputOutput,
@@ -259,11 +216,7 @@ async fn save_stream(client: &Client, path: &Path) -> Result<String, Failure> {
         )
     };
     let mut file = open_private(&part.path).map_err(describe)?;
-    let mut blobs = client
-        .maintenance()
-        .snapshot(pb::SnapshotRequest {})
-        .await?
-        .into_inner();
+    let mut blobs = client.maintenance().snapshot(pb::SnapshotRequest {}).await?.into_inner();
     let mut version = String::new();
     let mut progress = Progress::new();
     while let Some(blob) = blobs.next().await {
@@ -288,12 +241,7 @@ async fn save_stream(client: &Client, path: &Path) -> Result<String, Failure> {
 /// A new file that only its owner can read: it holds all values.
 fn open_private(path: &Path) -> std::io::Result<std::fs::File> {
     use std::os::unix::fs::OpenOptionsExt;
-    std::fs::OpenOptions::new()
-        .create(true)
-        .truncate(true)
-        .write(true)
-        .mode(0o600)
-        .open(path)
+    std::fs::OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(path)
 }
 
 /// How far a snapshot is, at a terminal.
@@ -305,11 +253,7 @@ struct Progress {
 
 impl Progress {
     fn new() -> Self {
-        Self {
-            bytes: 0,
-            shown: Instant::now(),
-            visible: std::io::stderr().is_terminal(),
-        }
+        Self { bytes: 0, shown: Instant::now(), visible: std::io::stderr().is_terminal() }
     }
 
     fn received(&mut self, bytes: u64, remaining: u64) {
@@ -344,24 +288,14 @@ async fn downgrade(
         _ => return Err(Failure::arguments("too many arguments")),
     };
     let client = context.client().await?;
-    let request = pb::DowngradeRequest {
-        action: action as i32,
-        version,
-    };
-    let answer = client
-        .within(client.maintenance().downgrade(request))
-        .await?;
+    let request = pb::DowngradeRequest { action: action as i32, version };
+    let answer = client.within(client.maintenance().downgrade(request)).await?;
     let name = match action {
         DowngradeAction::Validate => "validate",
         DowngradeAction::Enable => "enable",
         DowngradeAction::Cancel => "cancel",
     };
-    let json = json::response(answer.header.as_ref())
-        .text("version", &answer.version)
-        .end();
-    let sentence = format!(
-        "Downgrade {name} success, cluster version {}",
-        answer.version
-    );
+    let json = json::response(answer.header.as_ref()).text("version", &answer.version).end();
+    let sentence = format!("Downgrade {name} success, cluster version {}", answer.version);
     context.printer.plain(&sentence, &answer, json)
 }

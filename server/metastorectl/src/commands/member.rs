@@ -31,23 +31,14 @@ pub(super) const COMMANDS: &[Command] = &[
         ],
         |context| Box::pin(add(context)),
     ),
-    command(
-        &["member", "remove"],
-        "<memberID>",
-        "Remove a member for good",
-        &[],
-        |context| Box::pin(remove(context)),
-    ),
+    command(&["member", "remove"], "<memberID>", "Remove a member for good", &[], |context| {
+        Box::pin(remove(context))
+    }),
     command(
         &["member", "update"],
         "<memberID> [options]",
         "Change the URLs at which the other members reach one",
-        &[flag(
-            "peer-urls",
-            Kind::Text,
-            "",
-            "The new URLs, separated by commas",
-        )],
+        &[flag("peer-urls", Kind::Text, "", "The new URLs, separated by commas")],
         |context| Box::pin(update(context)),
     ),
     command(
@@ -107,17 +98,11 @@ async fn add(context: Context) -> Result<(), Failure> {
     };
     let peer_ur_ls = peer_urls(&context)?;
     let client = context.client().await?;
-    let request = pb::MemberAddRequest {
-        peer_ur_ls,
-        is_learner: context.arguments.boolean("learner"),
-    };
+    let request =
+        pb::MemberAddRequest { peer_ur_ls, is_learner: context.arguments.boolean("learner") };
     let answer = client.within(client.cluster().member_add(request)).await?;
     let added = answer.member.clone().unwrap_or_default();
-    let role = if added.is_learner {
-        " as learner "
-    } else {
-        " "
-    };
+    let role = if added.is_learner { " as learner " } else { " " };
     let sentence = format!(
         "Member {:16x} added{role}to cluster {:16x}",
         added.id,
@@ -135,23 +120,13 @@ async fn add(context: Context) -> Result<(), Failure> {
             .members
             .iter()
             .flat_map(|member| {
-                let name = if member.id == added.id {
-                    name
-                } else {
-                    &member.name
-                };
-                member
-                    .peer_ur_ls
-                    .iter()
-                    .map(move |url| format!("{name}={url}"))
+                let name = if member.id == added.id { name } else { &member.name };
+                member.peer_ur_ls.iter().map(move |url| format!("{name}={url}"))
             })
             .collect();
         let quoted = |text: &str| quote(text.as_bytes());
         say(format!("\nETCD_NAME={}", quoted(name)));
-        say(format!(
-            "ETCD_INITIAL_CLUSTER={}",
-            quoted(&cluster.join(","))
-        ));
+        say(format!("ETCD_INITIAL_CLUSTER={}", quoted(&cluster.join(","))));
         say(format!(
             "ETCD_INITIAL_ADVERTISE_PEER_URLS={}",
             quoted(context.arguments.text("peer-urls"))
@@ -165,9 +140,7 @@ async fn remove(context: Context) -> Result<(), Failure> {
     let id = member_id(&context)?;
     let client = context.client().await?;
     let request = pb::MemberRemoveRequest { id };
-    let answer = client
-        .within(client.cluster().member_remove(request))
-        .await?;
+    let answer = client.within(client.cluster().member_remove(request)).await?;
     let cluster = cluster_id(answer.header.as_ref());
     context.printer.members(
         format!("Member {id:16x} removed from cluster {cluster:16x}"),
@@ -183,9 +156,7 @@ async fn update(context: Context) -> Result<(), Failure> {
     let peer_ur_ls = peer_urls(&context)?;
     let client = context.client().await?;
     let request = pb::MemberUpdateRequest { id, peer_ur_ls };
-    let answer = client
-        .within(client.cluster().member_update(request))
-        .await?;
+    let answer = client.within(client.cluster().member_update(request)).await?;
     let cluster = cluster_id(answer.header.as_ref());
     context.printer.members(
         format!("Member {id:16x} updated in cluster {cluster:16x}"),
@@ -200,9 +171,7 @@ async fn promote(context: Context) -> Result<(), Failure> {
     let id = member_id(&context)?;
     let client = context.client().await?;
     let request = pb::MemberPromoteRequest { id };
-    let answer = client
-        .within(client.cluster().member_promote(request))
-        .await?;
+    let answer = client.within(client.cluster().member_promote(request)).await?;
     let cluster = cluster_id(answer.header.as_ref());
     context.printer.members(
         format!("Member {id:16x} promoted in cluster {cluster:16x}"),

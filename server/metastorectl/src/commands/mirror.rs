@@ -29,12 +29,7 @@ pub(super) const COMMANDS: &[Command] = &[command(
     "[options] <destination>",
     "Copy keys into another cluster, and follow their changes until interrupted",
     &[
-        flag(
-            "prefix",
-            Kind::Bytes,
-            "",
-            "Copy only keys that begin with this. Empty: all",
-        ),
+        flag("prefix", Kind::Bytes, "", "Copy only keys that begin with this. Empty: all"),
         flag(
             "rev",
             Kind::Signed,
@@ -47,24 +42,14 @@ pub(super) const COMMANDS: &[Command] = &[command(
             "128",
             "Most changes to write at once; at most the destination's --max-txn-ops",
         ),
-        flag(
-            "dest-prefix",
-            Kind::Bytes,
-            "",
-            "Prefix in the destination, in place of --prefix",
-        ),
+        flag("dest-prefix", Kind::Bytes, "", "Prefix in the destination, in place of --prefix"),
         flag(
             "no-dest-prefix",
             Kind::Boolean,
             "false",
             "Cut --prefix off the keys in the destination",
         ),
-        flag(
-            "dest-cert",
-            Kind::Bytes,
-            "",
-            "Client certificate for the destination",
-        ),
+        flag("dest-cert", Kind::Bytes, "", "Client certificate for the destination"),
         flag("dest-key", Kind::Bytes, "", "Private key of --dest-cert"),
         flag(
             "dest-cacert",
@@ -113,13 +98,9 @@ async fn make_mirror(context: Context) -> Result<(), Failure> {
     let destination_prefix = context.arguments.key("dest-prefix");
     let no_prefix = context.arguments.boolean("no-dest-prefix");
     if no_prefix && !destination_prefix.is_empty() {
-        return Err(Failure::arguments(
-            "--dest-prefix and --no-dest-prefix exclude each other",
-        ));
+        return Err(Failure::arguments("--dest-prefix and --no-dest-prefix exclude each other"));
     }
-    let options = context
-        .options
-        .destination(destination, &context.arguments)?;
+    let options = context.options.destination(destination, &context.arguments)?;
     let source = context.client().await?;
     let prefix = context.arguments.key("prefix");
     let mirror = Mirror {
@@ -204,12 +185,8 @@ impl Mirror {
     /// Follows the changes from a revision on, one transaction for each revision.
     async fn follow(&self, source: &Client, start_revision: i64) -> Result<(), Failure> {
         let (key, range_end) = self.range();
-        let create = pb::WatchCreateRequest {
-            key,
-            range_end,
-            start_revision,
-            ..Default::default()
-        };
+        let create =
+            pb::WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
         let mut answers = Watch::new(source, create);
         while let Some(answer) = answers.next().await? {
             if answer.compact_revision != 0 {
@@ -236,9 +213,7 @@ impl Mirror {
                         ..Default::default()
                     }),
                 };
-                operations.push(pb::RequestOp {
-                    request: Some(request),
-                });
+                operations.push(pb::RequestOp { request: Some(request) });
                 self.copied.fetch_add(1, Ordering::Relaxed);
             }
             self.commit(&mut operations).await?;
@@ -250,10 +225,7 @@ impl Mirror {
         if operations.is_empty() {
             return Ok(());
         }
-        let request = pb::TxnRequest {
-            success: std::mem::take(operations),
-            ..Default::default()
-        };
+        let request = pb::TxnRequest { success: std::mem::take(operations), ..Default::default() };
         self.destination.kv().txn(request).await?;
         Ok(())
     }

@@ -62,63 +62,31 @@ const fn command(
     flags: &'static [FlagSpec],
     run: Run,
 ) -> Command {
-    Command {
-        path,
-        usage,
-        help,
-        flags,
-        run,
-    }
+    Command { path, usage, help, flags, run }
 }
 
 /// Groups of commands, in the order of `--help`.
 const GROUPS: &[(&str, &[&[Command]])] = &[
-    (
-        "Key-value commands",
-        &[
-            key_value::COMMANDS,
-            txn::COMMANDS,
-            lease::COMMANDS,
-            watch::COMMANDS,
-        ],
-    ),
+    ("Key-value commands", &[key_value::COMMANDS, txn::COMMANDS, lease::COMMANDS, watch::COMMANDS]),
     (
         "Cluster maintenance commands",
-        &[
-            member::COMMANDS,
-            endpoint::COMMANDS,
-            maintenance::COMMANDS,
-            follow::COMMANDS,
-        ],
+        &[member::COMMANDS, endpoint::COMMANDS, maintenance::COMMANDS, follow::COMMANDS],
     ),
     ("Concurrency commands", &[concurrency::COMMANDS]),
     ("Authentication commands", &[auth::COMMANDS]),
     (
         "Utility commands",
-        &[
-            mirror::COMMANDS,
-            check::COMMANDS,
-            completion::COMMANDS,
-            UTILITY_COMMANDS,
-        ],
+        &[mirror::COMMANDS, check::COMMANDS, completion::COMMANDS, UTILITY_COMMANDS],
     ),
 ];
 
 const UTILITY_COMMANDS: &[Command] = &[
-    command(
-        &["version"],
-        "",
-        "Prints the version of metastorectl",
-        &[],
-        |_| Box::pin(async { version() }),
-    ),
-    command(
-        &["options"],
-        "",
-        "Prints the flags that every command takes",
-        &[],
-        |_| Box::pin(async { options() }),
-    ),
+    command(&["version"], "", "Prints the version of metastorectl", &[], |_| {
+        Box::pin(async { version() })
+    }),
+    command(&["options"], "", "Prints the flags that every command takes", &[], |_| {
+        Box::pin(async { options() })
+    }),
 ];
 
 /// The flags that every command takes: etcdctl's, with its defaults.
@@ -142,18 +110,8 @@ pub const GLOBAL_FLAGS: &[FlagSpec] = &[
         "Form of the output: simple, fields, json, protobuf or table",
     )
     .short('w'),
-    flag(
-        "hex",
-        Kind::Boolean,
-        "false",
-        "Show keys, values and ids in hexadecimal",
-    ),
-    flag(
-        "dial-timeout",
-        Kind::Duration,
-        "2s",
-        "How long to wait for a connection",
-    ),
+    flag("hex", Kind::Boolean, "false", "Show keys, values and ids in hexadecimal"),
+    flag("dial-timeout", Kind::Duration, "2s", "How long to wait for a connection"),
     flag(
         "command-timeout",
         Kind::Duration,
@@ -178,12 +136,7 @@ pub const GLOBAL_FLAGS: &[FlagSpec] = &[
         "0",
         "Accepted for scripts that pass it to etcdctl. The server's --max-request-bytes is the limit",
     ),
-    flag(
-        "max-recv-bytes",
-        Kind::Signed,
-        "0",
-        "Largest answer to take, in bytes. 0: 2 GiB",
-    ),
+    flag("max-recv-bytes", Kind::Signed, "0", "Largest answer to take, in bytes. 0: 2 GiB"),
     flag(
         "insecure-transport",
         Kind::Boolean,
@@ -202,12 +155,7 @@ pub const GLOBAL_FLAGS: &[FlagSpec] = &[
         "false",
         "Accept any certificate. An attacker on the way can then read and change everything",
     ),
-    flag(
-        "cert",
-        Kind::Bytes,
-        "",
-        "Client certificate for the cluster",
-    ),
+    flag("cert", Kind::Bytes, "", "Client certificate for the cluster"),
     flag("key", Kind::Bytes, "", "Private key of --cert"),
     flag(
         "cacert",
@@ -215,24 +163,9 @@ pub const GLOBAL_FLAGS: &[FlagSpec] = &[
         "",
         "Authorities that may have signed the cluster's certificates. Empty: those of the system",
     ),
-    flag(
-        "auth-jwt-token",
-        Kind::Text,
-        "",
-        "Token of a user, instead of --user and --password",
-    ),
-    flag(
-        "user",
-        Kind::Text,
-        "",
-        "User name, or name:password. A missing password is asked for",
-    ),
-    flag(
-        "password",
-        Kind::Text,
-        "",
-        "Password of --user, which then is only the name",
-    ),
+    flag("auth-jwt-token", Kind::Text, "", "Token of a user, instead of --user and --password"),
+    flag("user", Kind::Text, "", "User name, or name:password. A missing password is asked for"),
+    flag("password", Kind::Text, "", "Password of --user, which then is only the name"),
     flag(
         "discovery-srv",
         Kind::Text,
@@ -275,10 +208,7 @@ impl Context {
 }
 
 fn commands() -> impl Iterator<Item = &'static Command> {
-    GROUPS
-        .iter()
-        .flat_map(|(_, tables)| *tables)
-        .flat_map(|table| *table)
+    GROUPS.iter().flat_map(|(_, tables)| *tables).flat_map(|table| *table)
 }
 
 /// Runs the command that the arguments name.
@@ -306,10 +236,8 @@ pub fn run(arguments: &[OsString]) -> Result<(), Failure> {
         options: ClientOptions::from_flags(&arguments)?,
         arguments,
     };
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(2)
-        .enable_all()
-        .build()?;
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     let result = runtime.block_on(async {
         context.options.discover(&context.arguments).await?;
         (command.run)(context).await
@@ -420,11 +348,7 @@ fn takes_value(argument: &str) -> bool {
     if argument.contains('=') {
         return false;
     }
-    let all = || {
-        GLOBAL_FLAGS
-            .iter()
-            .chain(commands().flat_map(|command| command.flags))
-    };
+    let all = || GLOBAL_FLAGS.iter().chain(commands().flat_map(|command| command.flags));
     let found = match argument.strip_prefix("--") {
         Some(name) => all().find(|flag| flag.name == name),
         None if argument.len() == 2 => {
@@ -440,10 +364,7 @@ fn version() -> Result<(), Failure> {
     // Scripts read etcdctl's two lines.
     say(format!("etcdctl version: {ETCDCTL_VERSION}"));
     say(format!("API version: {API_VERSION}"));
-    say(format!(
-        "metastorectl version: {}",
-        env!("CARGO_PKG_VERSION")
-    ));
+    say(format!("metastorectl version: {}", env!("CARGO_PKG_VERSION")));
     Ok(())
 }
 
@@ -459,12 +380,8 @@ fn flag_lines(flags: &[FlagSpec]) -> String {
     let names: Vec<String> = flags
         .iter()
         .map(|flag| {
-            let short = flag
-                .short
-                .map_or("    ".to_owned(), |letter| format!("-{letter}, "));
-            format!("  {short}--{} {}", flag.name, flag.kind.value_name())
-                .trim_end()
-                .to_owned()
+            let short = flag.short.map_or("    ".to_owned(), |letter| format!("-{letter}, "));
+            format!("  {short}--{} {}", flag.name, flag.kind.value_name()).trim_end().to_owned()
         })
         .collect();
     let width = names.iter().map(String::len).max().unwrap_or(0);
@@ -546,12 +463,8 @@ mod tests {
     #[test]
     fn no_command_has_a_flag_twice() {
         for command in commands() {
-            let names: Vec<_> = command
-                .flags
-                .iter()
-                .chain(GLOBAL_FLAGS)
-                .map(|flag| flag.name)
-                .collect();
+            let names: Vec<_> =
+                command.flags.iter().chain(GLOBAL_FLAGS).map(|flag| flag.name).collect();
             let mut unique = names.clone();
             unique.sort_unstable();
             unique.dedup();

@@ -24,9 +24,7 @@ pub(super) const COMMANDS: &[Command] = &[command(
 
 async fn txn(context: Context) -> Result<(), Failure> {
     if context.argument_count() != 0 {
-        return Err(Failure::arguments(
-            "txn takes no arguments: it reads the standard input",
-        ));
+        return Err(Failure::arguments("txn takes no arguments: it reads the standard input"));
     }
     let interactive = context.arguments.boolean("interactive");
     let client = context.client().await?;
@@ -46,23 +44,13 @@ fn read_txn(interactive: bool) -> Result<pb::TxnRequest, Failure> {
         read_section(&mut input)
     };
     let compares = section("compares:")?;
-    let compare = compares
-        .iter()
-        .map(|line| parse_compare(line))
-        .collect::<Result<_, _>>()?;
+    let compare = compares.iter().map(|line| parse_compare(line)).collect::<Result<_, _>>()?;
     let operations = |lines: Vec<Vec<u8>>| {
-        lines
-            .iter()
-            .map(|line| parse_operation(line))
-            .collect::<Result<Vec<_>, _>>()
+        lines.iter().map(|line| parse_operation(line)).collect::<Result<Vec<_>, _>>()
     };
     let success = operations(section("success requests (get, put, del):")?)?;
     let failure = operations(section("failure requests (get, put, del):")?)?;
-    Ok(pb::TxnRequest {
-        compare,
-        success,
-        failure,
-    })
+    Ok(pb::TxnRequest { compare, success, failure })
 }
 
 /// Lines up to an empty one.
@@ -70,9 +58,7 @@ fn read_section(input: &mut impl BufRead) -> Result<Vec<Vec<u8>>, Failure> {
     let mut lines = Vec::new();
     loop {
         let mut line = Vec::new();
-        input
-            .read_until(b'\n', &mut line)
-            .map_err(|error| invalid(error.to_string()))?;
+        input.read_until(b'\n', &mut line).map_err(|error| invalid(error.to_string()))?;
         if !line.ends_with(b"\n") {
             return Err(invalid("EOF"));
         }
@@ -103,9 +89,7 @@ fn parse_operation(line: &[u8]) -> Result<pb::RequestOp, Failure> {
         b"del" => Request::RequestDeleteRange(del_request(&parse(DEL_FLAGS)?)?),
         _ => return Err(invalid(format!("invalid txn request: {line}"))),
     };
-    Ok(pb::RequestOp {
-        request: Some(request),
-    })
+    Ok(pb::RequestOp { request: Some(request) })
 }
 
 /// Reads `target("key") operator "value"`.
@@ -126,15 +110,9 @@ fn parse_compare(bytes: &[u8]) -> Result<pb::Compare, Failure> {
     };
     let (target, union) = match target {
         b"ver" | b"version" => (CompareTarget::Version, TargetUnion::Version(number()?)),
-        b"c" | b"create" => (
-            CompareTarget::Create,
-            TargetUnion::CreateRevision(number()?),
-        ),
+        b"c" | b"create" => (CompareTarget::Create, TargetUnion::CreateRevision(number()?)),
         b"m" | b"mod" => (CompareTarget::Mod, TargetUnion::ModRevision(number()?)),
-        b"val" | b"value" => (
-            CompareTarget::Value,
-            TargetUnion::Value(value.clone().into()),
-        ),
+        b"val" | b"value" => (CompareTarget::Value, TargetUnion::Value(value.clone().into())),
         b"lease" => (CompareTarget::Lease, TargetUnion::Lease(number()?)),
         target => {
             return Err(invalid(format!(
@@ -171,12 +149,7 @@ mod tests {
             assert_eq!(compare.result, CompareResult::Greater as i32);
             assert_eq!(compare.target_union, Some(TargetUnion::ModRevision(0)));
         }
-        for line in [
-            "mod key > 0",
-            "mod(\"k\") > 0",
-            "what(\"k\") = \"1\"",
-            "m(\"k\") = \"x\"",
-        ] {
+        for line in ["mod key > 0", "mod(\"k\") > 0", "what(\"k\") = \"1\"", "m(\"k\") = \"x\""] {
             assert!(parse_compare(line.as_bytes()).is_err(), "{line}");
         }
     }

@@ -25,31 +25,11 @@ use crate::terminal::say;
 use crate::watch::Watch;
 
 const FLAGS: &[FlagSpec] = &[
-    flag(
-        "interactive",
-        Kind::Boolean,
-        "false",
-        "Read `watch` commands from the standard input",
-    )
-    .short('i'),
-    flag(
-        "prefix",
-        Kind::Boolean,
-        "false",
-        "Watch all keys that begin with the key",
-    ),
-    flag(
-        "rev",
-        Kind::Signed,
-        "0",
-        "Begin with the changes of this revision. 0: with the next one",
-    ),
-    flag(
-        "prev-kv",
-        Kind::Boolean,
-        "false",
-        "Also show the value before each change",
-    ),
+    flag("interactive", Kind::Boolean, "false", "Read `watch` commands from the standard input")
+        .short('i'),
+    flag("prefix", Kind::Boolean, "false", "Watch all keys that begin with the key"),
+    flag("rev", Kind::Signed, "0", "Begin with the changes of this revision. 0: with the next one"),
+    flag("prev-kv", Kind::Boolean, "false", "Also show the value before each change"),
     flag(
         "progress-notify",
         Kind::Boolean,
@@ -111,9 +91,7 @@ fn parse(arguments: &Arguments, environment: &[OsString]) -> Result<WatchArgumen
     };
     let prefix = arguments.boolean("prefix");
     if prefix && end.is_some() {
-        return Err(Failure::arguments(
-            "--prefix takes one key, without the end of a range",
-        ));
+        return Err(Failure::arguments("--prefix takes one key, without the end of a range"));
     }
     let (key, range_end) =
         keys::range(key.as_bytes(), end.map(|end| end.as_bytes()), prefix, false);
@@ -168,9 +146,7 @@ impl Watches {
 }
 
 fn request(union: RequestUnion) -> pb::WatchRequest {
-    pb::WatchRequest {
-        request_union: Some(union),
-    }
+    pb::WatchRequest { request_union: Some(union) }
 }
 
 async fn watch(context: Context) -> Result<(), Failure> {
@@ -193,10 +169,7 @@ async fn watch(context: Context) -> Result<(), Failure> {
             break;
         }
     }
-    Err(Failure::new(
-        ExitCode::Interrupted,
-        "watch is canceled by the server",
-    ))
+    Err(Failure::new(ExitCode::Interrupted, "watch is canceled by the server"))
 }
 
 /// Reads `watch …` and `progress` from the standard input while events arrive.
@@ -263,18 +236,16 @@ fn understand(line: &[u8], environment: &[OsString]) -> Result<WatchInput, Failu
     let shown = quote(line);
     match words.first().map(|word| word.as_bytes()) {
         Some(b"progress") => Ok(WatchInput::Progress),
-        Some(b"watch") if words.len() < 2 && environment.is_empty() => Ok(WatchInput::Nothing(
-            format!("{shown} names no key to watch"),
-        )),
+        Some(b"watch") if words.len() < 2 && environment.is_empty() => {
+            Ok(WatchInput::Nothing(format!("{shown} names no key to watch")))
+        }
         Some(b"watch") => {
             let flags: Vec<_> = FLAGS.iter().collect();
             let arguments = Arguments::parse(&words[1..], &flags)
                 .map_err(|failure| Failure::arguments(failure.message))?;
             Ok(WatchInput::Watch(parse(&arguments, environment)?))
         }
-        _ => Ok(WatchInput::Nothing(format!(
-            "{shown} is neither watch nor progress"
-        ))),
+        _ => Ok(WatchInput::Nothing(format!("{shown} is neither watch nor progress"))),
     }
 }
 
@@ -301,9 +272,7 @@ async fn show(
     }
     printer.watch(answer)?;
     // The server numbers watches from 0 on, in the order of their requests.
-    let exec = usize::try_from(answer.watch_id)
-        .ok()
-        .and_then(|position| exec_of.get(position));
+    let exec = usize::try_from(answer.watch_id).ok().and_then(|position| exec_of.get(position));
     if let Some([program, arguments @ ..]) = exec.map(Vec::as_slice) {
         for event in &answer.events {
             run(program, arguments, answer, event).await?;

@@ -152,12 +152,7 @@ pub fn lease(printer: &Printer, header: Option<&pb::ResponseHeader>, id: i64, tt
 
 /// Lease timetolive.
 pub fn lease_time_to_live(printer: &Printer, answer: &pb::LeaseTimeToLiveResponse) -> String {
-    let mut lines = Lines(lease(
-        printer,
-        answer.header.as_ref(),
-        answer.id,
-        answer.ttl,
-    ));
+    let mut lines = Lines(lease(printer, answer.header.as_ref(), answer.id, answer.ttl));
     lines.field("GrantedTTL", answer.granted_ttl);
     for key in &answer.keys {
         lines.bytes("Key", key);

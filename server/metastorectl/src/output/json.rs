@@ -142,11 +142,7 @@ pub fn base64(bytes: &[u8]) -> String {
         let group = at(0) << 16 | at(1) << 8 | at(2);
         for position in 0..4 {
             let letter = ALPHABET[(group >> (18 - 6 * position) & 63) as usize];
-            text.push(if position <= chunk.len() {
-                char::from(letter)
-            } else {
-                '='
-            });
+            text.push(if position <= chunk.len() { char::from(letter) } else { '=' });
         }
     }
     text
@@ -204,9 +200,7 @@ pub fn range(answer: &pb::RangeResponse) -> String {
 
 /// The answer to Put.
 pub fn put(answer: &pb::PutResponse) -> String {
-    response(answer.header.as_ref())
-        .optional("prev_kv", answer.prev_kv.as_ref().map(pair))
-        .end()
+    response(answer.header.as_ref()).optional("prev_kv", answer.prev_kv.as_ref().map(pair)).end()
 }
 
 /// The answer to DeleteRange.
@@ -362,15 +356,10 @@ pub fn alarms(answer: &pb::AlarmResponse) -> String {
         .alarms
         .iter()
         .map(|alarm| {
-            Object::new()
-                .number("memberID", alarm.member_id)
-                .number("alarm", alarm.alarm)
-                .end()
+            Object::new().number("memberID", alarm.member_id).number("alarm", alarm.alarm).end()
         })
         .collect();
-    response(answer.header.as_ref())
-        .list("alarms", &alarms)
-        .end()
+    response(answer.header.as_ref()).list("alarms", &alarms).end()
 }
 
 /// The answer to RoleGet.
@@ -386,9 +375,7 @@ pub fn role(answer: &pb::AuthRoleGetResponse) -> String {
                 .end()
         })
         .collect();
-    response(answer.header.as_ref())
-        .list("perm", &permissions)
-        .end()
+    response(answer.header.as_ref()).list("perm", &permissions).end()
 }
 
 #[cfg(test)]
@@ -400,25 +387,15 @@ mod tests {
         for (bytes, text) in [("", ""), ("f", "Zg=="), ("fo", "Zm8="), ("foo", "Zm9v")] {
             assert_eq!(base64(bytes.as_bytes()), text);
         }
-        assert_eq!(
-            string("a<b>\"\n\u{1}é"),
-            "\"a\\u003cb\\u003e\\\"\\n\\u0001é\""
-        );
+        assert_eq!(string("a<b>\"\n\u{1}é"), "\"a\\u003cb\\u003e\\\"\\n\\u0001é\"");
     }
 
     #[test]
     fn zeros_are_left_out() {
         let answer = pb::RangeResponse {
-            header: Some(pb::ResponseHeader {
-                cluster_id: 1,
-                revision: 2,
-                ..Default::default()
-            }),
+            header: Some(pb::ResponseHeader { cluster_id: 1, revision: 2, ..Default::default() }),
             ..Default::default()
         };
-        assert_eq!(
-            range(&answer),
-            "{\"header\":{\"cluster_id\":1,\"revision\":2}}"
-        );
+        assert_eq!(range(&answer), "{\"header\":{\"cluster_id\":1,\"revision\":2}}");
     }
 }

@@ -105,17 +105,10 @@ impl Printer {
             "protobuf" => Format::Protobuf,
             "table" => Format::Table,
             _ => {
-                return Err(Failure::new(
-                    ExitCode::BadFeature,
-                    "unsupported output format",
-                ));
+                return Err(Failure::new(ExitCode::BadFeature, "unsupported output format"));
             }
         };
-        Ok(Self {
-            format,
-            hex,
-            value_only: false,
-        })
+        Ok(Self { format, hex, value_only: false })
     }
 
     /// There is no such form of this answer.
@@ -127,10 +120,7 @@ impl Printer {
             Format::Protobuf => "protobuf",
             Format::Table => "table",
         };
-        Err(Failure::new(
-            ExitCode::BadFeature,
-            format!("{name} not supported as output format"),
-        ))
+        Err(Failure::new(ExitCode::BadFeature, format!("{name} not supported as output format")))
     }
 
     /// Shows a message in the form that was asked for.
@@ -218,13 +208,7 @@ impl Printer {
         }
         self.show(
             answer,
-            || {
-                format!(
-                    "lease {:016x} granted with TTL({}s)\n",
-                    answer.id, answer.ttl
-                )
-                .into_bytes()
-            },
+            || format!("lease {:016x} granted with TTL({}s)\n", answer.id, answer.ttl).into_bytes(),
             || fields::lease(self, answer.header.as_ref(), answer.id, answer.ttl),
             || {
                 json::flat_response(answer.header.as_ref())
@@ -262,11 +246,8 @@ impl Printer {
         self.show(
             answer,
             || {
-                format!(
-                    "lease {:016x} keepalived with TTL({})\n",
-                    answer.id, answer.ttl
-                )
-                .into_bytes()
+                format!("lease {:016x} keepalived with TTL({})\n", answer.id, answer.ttl)
+                    .into_bytes()
             },
             || fields::lease(self, answer.header.as_ref(), answer.id, answer.ttl),
             || {
@@ -287,11 +268,8 @@ impl Printer {
         if self.format == Format::Protobuf {
             return Self::header_bytes(answer.header.as_ref());
         }
-        let listed: Vec<_> = answer
-            .keys
-            .iter()
-            .map(|key| format!("\"{}\"", json::base64(key)))
-            .collect();
+        let listed: Vec<_> =
+            answer.keys.iter().map(|key| format!("\"{}\"", json::base64(key))).collect();
         let listed = match answer.keys.as_slice() {
             [] => "null".to_owned(),
             _ => array(&listed),
@@ -331,24 +309,13 @@ impl Printer {
                 text.into_bytes()
             },
             || fields::leases(self, answer),
-            || {
-                json::flat_response(answer.header.as_ref())
-                    .raw("leases", &array(&listed))
-                    .end()
-            },
+            || json::flat_response(answer.header.as_ref()).raw("leases", &array(&listed)).end(),
         )
     }
 
     /// Member list.
     pub fn member_list(&self, answer: &pb::MemberListResponse) -> PrintResult {
-        let header = [
-            "ID",
-            "Status",
-            "Name",
-            "Peer Addrs",
-            "Client Addrs",
-            "Is Learner",
-        ];
+        let header = ["ID", "Status", "Name", "Peer Addrs", "Client Addrs", "Is Learner"];
         self.rows(
             &header,
             || simple::member_rows(&answer.members),
@@ -578,11 +545,7 @@ impl Printer {
                 format!("User: {name}\nRoles:{roles}\n").into_bytes()
             },
             String::new,
-            || {
-                json::response(answer.header.as_ref())
-                    .list("roles", &texts)
-                    .end()
-            },
+            || json::response(answer.header.as_ref()).list("roles", &texts).end(),
         )
     }
 
@@ -604,10 +567,7 @@ fn json_list<T>(name: &str, endpoints: &[(String, T)], json: fn(&T) -> String) -
     let objects: Vec<_> = endpoints
         .iter()
         .map(|(endpoint, answer)| {
-            Object::new()
-                .raw("Endpoint", &string(endpoint))
-                .raw(name, &json(answer))
-                .end()
+            Object::new().raw("Endpoint", &string(endpoint)).raw(name, &json(answer)).end()
         })
         .collect();
     match objects.as_slice() {

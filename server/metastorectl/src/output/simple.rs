@@ -203,11 +203,7 @@ pub fn alarms(answer: &pb::AlarmResponse) -> Vec<u8> {
 
 /// Lines.
 pub fn lines(lines: &[String]) -> Vec<u8> {
-    lines
-        .iter()
-        .map(|line| format!("{line}\n"))
-        .collect::<String>()
-        .into_bytes()
+    lines.iter().map(|line| format!("{line}\n")).collect::<String>().into_bytes()
 }
 
 /// Role get.

@@ -8,11 +8,7 @@ pub fn render(header: &[&str], rows: &[Vec<String>]) -> String {
         .iter()
         .enumerate()
         .map(|(column, title)| {
-            rows.iter()
-                .map(|row| width(&row[column]))
-                .chain([width(title)])
-                .max()
-                .unwrap_or(0)
+            rows.iter().map(|row| width(&row[column])).chain([width(title)]).max().unwrap_or(0)
         })
         .collect();
     let line = |left: char, middle: char, right: char| {

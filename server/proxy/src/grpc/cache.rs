@@ -27,10 +27,7 @@ pub struct Interval {
 impl Interval {
     /// Only this key.
     pub fn of_key(key: &Bytes) -> Self {
-        Self {
-            key: key.clone(),
-            range_end: Bytes::new(),
-        }
+        Self { key: key.clone(), range_end: Bytes::new() }
     }
 
     /// Whether a key is in both.
@@ -119,14 +116,8 @@ impl Cache {
     pub fn begin(&self, question: CacheKey) -> Read<'_> {
         let mut state = self.state.lock();
         let number = state.tick();
-        state
-            .reads
-            .insert(number, (question.interval.clone(), false));
-        Read {
-            cache: self,
-            number,
-            question,
-        }
+        state.reads.insert(number, (question.interval.clone(), false));
+        Read { cache: self, number, question }
     }
 
     /// Forgets the answers that show keys of the interval as they are now.
@@ -200,11 +191,7 @@ impl State {
         self.bytes += answer.len();
         self.uses.insert(used, question.encoded.clone());
         let key = question.encoded.clone();
-        let entry = Entry {
-            question,
-            answer,
-            used,
-        };
+        let entry = Entry { question, answer, used };
         self.entries.insert(key, entry);
         while self.entries.len() > ENTRIES_MAX || self.bytes > BYTES_MAX {
             let Some((_, oldest)) = self.uses.first_key_value() else {
@@ -228,10 +215,7 @@ mod tests {
     use super::*;
 
     fn interval(key: &'static str, range_end: &'static str) -> Interval {
-        Interval {
-            key: key.into(),
-            range_end: range_end.into(),
-        }
+        Interval { key: key.into(), range_end: range_end.into() }
     }
 
     fn question(key: &'static str, range_end: &'static str, revision: i64) -> CacheKey {
@@ -243,9 +227,7 @@ mod tests {
     }
 
     fn keep(cache: &Cache, question: &CacheKey) {
-        cache
-            .begin(question.clone())
-            .answered(&Bytes::from_static(b"answer"));
+        cache.begin(question.clone()).answered(&Bytes::from_static(b"answer"));
     }
 
     fn is_kept(cache: &Cache, question: &CacheKey) -> bool {

@@ -40,10 +40,8 @@ impl CallLog {
     /// The log of a call to the method with this path.
     pub fn new(path: &str, remote: Option<SocketAddr>) -> Self {
         // A request like CONNECT has no path.
-        let (service, method) = path
-            .strip_prefix('/')
-            .and_then(|path| path.split_once('/'))
-            .unwrap_or_default();
+        let (service, method) =
+            path.strip_prefix('/').and_then(|path| path.split_once('/')).unwrap_or_default();
         Self {
             service: service.to_owned(),
             method: method.to_owned(),
@@ -71,11 +69,7 @@ impl CallLog {
         }
         let code = CODE_NAMES[status.code() as usize];
         let error = format!("rpc error: code = {code} desc = {}", status.message());
-        self.line(
-            Side::Cluster,
-            "",
-            vec![("grpc.response.error", error.into())],
-        );
+        self.line(Side::Cluster, "", vec![("grpc.response.error", error.into())]);
     }
 
     fn message(&self, side: Side, message: Bytes) {
@@ -96,10 +90,9 @@ impl CallLog {
 
     fn line(&self, side: Side, content: &str, mut fields: Vec<(&str, Value)>) {
         let (text, name) = match side {
-            Side::Client => (
-                "received payload logged as grpc.request.content field",
-                "grpc.request.content",
-            ),
+            Side::Client => {
+                ("received payload logged as grpc.request.content field", "grpc.request.content")
+            }
             Side::Cluster => (
                 "returned response payload logged as grpc.response.content field",
                 "grpc.response.content",
@@ -128,12 +121,7 @@ struct Logged {
 
 impl Logged {
     fn new(log: CallLog, side: Side, body: Body) -> Self {
-        Self {
-            log,
-            side,
-            body,
-            begun: BytesMut::new(),
-        }
+        Self { log, side, body, begun: BytesMut::new() }
     }
 
     fn feed(&mut self, data: &[u8]) {

@@ -46,11 +46,7 @@ pub fn encode(message: &impl Message) -> Bytes {
 impl ClusterKeys {
     /// With `keeps_order`, reads do not go back: `--experimental-serializable-ordering`.
     pub fn new(upstream: Cluster, namespace: Namespace, keeps_order: bool) -> Self {
-        Self {
-            upstream,
-            namespace,
-            shown_revision: keeps_order.then(AtomicI64::default),
-        }
+        Self { upstream, namespace, shown_revision: keeps_order.then(AtomicI64::default) }
     }
 
     /// Reads; the message is the encoded request.

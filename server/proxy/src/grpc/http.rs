@@ -86,15 +86,8 @@ impl HttpProxy {
             .header(header::HOST, authority)
             .body(Empty::<Bytes>::new())
             .map_err(io::Error::other)?;
-        let response = sender
-            .send_request(request)
-            .await
-            .map_err(io::Error::other)?;
-        let body = response
-            .into_body()
-            .collect()
-            .await
-            .map_err(io::Error::other)?;
+        let response = sender.send_request(request).await.map_err(io::Error::other)?;
+        let body = response.into_body().collect().await.map_err(io::Error::other)?;
         Ok(body.to_bytes())
     }
 
@@ -113,10 +106,7 @@ impl HttpProxy {
 }
 
 async fn check(upstream: &Cluster) -> Result<(), String> {
-    let request = RangeRequest {
-        key: "a".into(),
-        ..Default::default()
-    };
+    let request = RangeRequest { key: "a".into(), ..Default::default() };
     let read = upstream.ask::<_, RangeResponse>(rpc::RANGE.path(), &request);
     let status = match tokio::time::timeout(READ_TIMEOUT, read).await {
         Ok(Ok(_)) => return Ok(()),
@@ -130,10 +120,7 @@ async fn check(upstream: &Cluster) -> Result<(), String> {
 }
 
 async fn watch(upstream: &Cluster) {
-    let create = WatchCreateRequest {
-        key: "a".into(),
-        ..Default::default()
-    };
+    let create = WatchCreateRequest { key: "a".into(), ..Default::default() };
     if let Ok(mut watch) = upstream.watch(&HeaderMap::new(), create).await {
         let _ = watch.next().await;
     }
@@ -141,11 +128,7 @@ async fn watch(upstream: &Cluster) {
 
 fn health(checked: Result<(), String>) -> Answer {
     match checked {
-        Ok(()) => text(
-            StatusCode::OK,
-            PLAIN_TEXT,
-            r#"{"health":"true","reason":""}"#,
-        ),
+        Ok(()) => text(StatusCode::OK, PLAIN_TEXT, r#"{"health":"true","reason":""}"#),
         Err(reason) => {
             let reason = serde_json::Value::String(reason);
             let body = format!(r#"{{"health":"false","reason":{reason}}}"#);

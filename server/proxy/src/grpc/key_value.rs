@@ -34,11 +34,7 @@ pub struct KeyValueProxy {
 impl KeyValueProxy {
     /// Asks the cluster through `keys`.
     pub fn new(keys: Arc<ClusterKeys>, metrics: ProxyMetrics) -> Self {
-        Self {
-            keys,
-            cache: Cache::default(),
-            metrics,
-        }
+        Self { keys, cache: Cache::default(), metrics }
     }
 
     /// Answers `Range`.
@@ -145,10 +141,7 @@ impl KeyValueProxy {
     /// The cluster's.
     pub async fn delete_range(&self, headers: &HeaderMap, message: Bytes) -> Result<Bytes, Status> {
         let mut request: DeleteRangeRequest = decode(message.clone())?;
-        let interval = Interval {
-            key: request.key.clone(),
-            range_end: request.range_end.clone(),
-        };
+        let interval = Interval { key: request.key.clone(), range_end: request.range_end.clone() };
         let path = rpc::DELETE_RANGE.path();
         let namespace = &self.keys.namespace;
         let asked = async {
@@ -200,10 +193,7 @@ impl KeyValueProxy {
         asked: impl Future<Output = Result<Bytes, Status>>,
         changed: &[Interval],
     ) -> Result<Bytes, Status> {
-        let change = Change {
-            cache: &self.cache,
-            changed,
-        };
+        let change = Change { cache: &self.cache, changed };
         let answer = asked.await;
         drop(change);
         self.count_keys();
@@ -236,16 +226,10 @@ fn is_anonymous(headers: &HeaderMap) -> bool {
 }
 
 fn question(request: &RangeRequest) -> CacheKey {
-    let encoded = RangeRequest {
-        serializable: true,
-        ..request.clone()
-    };
+    let encoded = RangeRequest { serializable: true, ..request.clone() };
     CacheKey {
         encoded: encode(&encoded),
-        interval: Interval {
-            key: request.key.clone(),
-            range_end: request.range_end.clone(),
-        },
+        interval: Interval { key: request.key.clone(), range_end: request.range_end.clone() },
         revision: request.revision,
     }
 }
@@ -260,10 +244,8 @@ fn note_changes(request: &TxnRequest, changed: &mut Vec<Interval>) {
     for RequestOp { request } in request.success.iter().chain(&request.failure) {
         match request {
             Some(Request::RequestPut(put)) => changed.push(Interval::of_key(&put.key)),
-            Some(Request::RequestDeleteRange(delete)) => changed.push(Interval {
-                key: delete.key.clone(),
-                range_end: delete.range_end.clone(),
-            }),
+            Some(Request::RequestDeleteRange(delete)) => changed
+                .push(Interval { key: delete.key.clone(), range_end: delete.range_end.clone() }),
             Some(Request::RequestTxn(txn)) => note_changes(txn, changed),
             Some(Request::RequestRange(_)) | None => {}
         }

@@ -87,21 +87,13 @@ pub struct Members {
 
 /// This machine's name.
 fn host_name() -> String {
-    rustix::system::uname()
-        .nodename()
-        .to_string_lossy()
-        .into_owned()
+    rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 
 impl Members {
     /// Begins without any entries.
     pub fn new(upstream: Cluster, namespace: Namespace, options: MemberOptions) -> Arc<Self> {
-        Arc::new(Self {
-            upstream,
-            namespace,
-            options,
-            entries: Mutex::default(),
-        })
+        Arc::new(Self { upstream, namespace, options, entries: Mutex::default() })
     }
 
     /// Enters this proxy and watches the entries of the other ones, if the options say so.
@@ -124,12 +116,8 @@ impl Members {
             let path = rpc::MEMBER_LIST.path();
             return self.upstream.unary(path, headers, message).await;
         }
-        let mut members = self
-            .entries
-            .lock()
-            .values()
-            .map(Entry::member)
-            .collect::<Result<Vec<_>, _>>()?;
+        let mut members =
+            self.entries.lock().values().map(Entry::member).collect::<Result<Vec<_>, _>>()?;
         if members.is_empty() {
             members.push(Member {
                 name: host_name(),
@@ -137,10 +125,7 @@ impl Members {
                 ..Default::default()
             });
         }
-        let answer = MemberListResponse {
-            header: None,
-            members,
-        };
+        let answer = MemberListResponse { header: None, members };
         Ok(answer.encode_to_vec().into())
     }
 
@@ -162,10 +147,7 @@ impl Members {
 
     /// Enters this proxy and renews its lease; ends when the lease has.
     async fn registered(&self) -> Result<(), Status> {
-        let grant = LeaseGrantRequest {
-            ttl: self.options.ttl_seconds,
-            ..Default::default()
-        };
+        let grant = LeaseGrantRequest { ttl: self.options.ttl_seconds, ..Default::default() };
         let lease: LeaseGrantResponse = self.upstream.ask(rpc::LEASE_GRANT.path(), &grant).await?;
         let metadata = Metadata { name: host_name() };
         let entry = Entry {
@@ -228,11 +210,8 @@ impl Members {
         let folder = self.folder();
         let key = self.namespace.key(folder.as_bytes());
         let range_end = prefix_end(&key);
-        let range = RangeRequest {
-            key: key.clone(),
-            range_end: range_end.clone(),
-            ..Default::default()
-        };
+        let range =
+            RangeRequest { key: key.clone(), range_end: range_end.clone(), ..Default::default() };
         let found: RangeResponse = self.upstream.ask(rpc::RANGE.path(), &range).await?;
         let entries = found
             .kvs

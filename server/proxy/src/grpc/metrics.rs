@@ -32,9 +32,7 @@ impl ProxyMetrics {
             "Events that the cluster did not have to send again, because several clients watch the same keys.",
         )
         .expect("the name is valid");
-        registry
-            .register(Box::new(events_coalescing.clone()))
-            .expect("a name has one handle");
+        registry.register(Box::new(events_coalescing.clone())).expect("a name has one handle");
         Self {
             watchers_coalescing: gauge(
                 "watchers_coalescing_total",
@@ -45,10 +43,7 @@ impl ProxyMetrics {
                 "cache_keys_total",
                 "Answers to serializable reads that are in the cache.",
             ),
-            cache_hits: gauge(
-                "cache_hits_total",
-                "Serializable reads that the cache answered.",
-            ),
+            cache_hits: gauge("cache_hits_total", "Serializable reads that the cache answered."),
             cache_misses: gauge(
                 "cache_misses_total",
                 "Serializable reads that went to the cluster.",

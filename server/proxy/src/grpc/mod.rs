@@ -113,10 +113,7 @@ fn start(options: Options) -> Result<(), String> {
 async fn proxy(options: Options) -> Result<(), String> {
     let listen_tls = listen_tls(&options)?;
     let socket = bind(&options.listen_addr).await?;
-    tracing::info!(
-        address = options.listen_addr,
-        "listening for gRPC proxy client requests"
-    );
+    tracing::info!(address = options.listen_addr, "listening for gRPC proxy client requests");
     let metrics_socket = match options.metrics_addr.as_str() {
         "" => None,
         url => Some(bind_metrics(url, listen_tls.as_ref())?),
@@ -161,11 +158,8 @@ fn listen_tls(options: &Options) -> Result<Option<TlsSettings>, String> {
             .rsplit_once(':')
             .map_or("", |(host, _)| host)
             .trim_matches(['[', ']']);
-        let hosts: Vec<_> = Some(host)
-            .filter(|host| !host.is_empty())
-            .map(str::to_owned)
-            .into_iter()
-            .collect();
+        let hosts: Vec<_> =
+            Some(host).filter(|host| !host.is_empty()).map(str::to_owned).into_iter().collect();
         let years = options.self_signed_cert_validity;
         let generated = tls::generate(&folder, &hosts, years).map_err(|error| error.to_string())?;
         settings.use_generated(&generated.cert_file, &generated.key_file);
@@ -179,12 +173,7 @@ fn endpoint(tls: Option<&TlsSettings>, traffic: Traffic) -> Result<ClientEndpoin
         .map(|settings| ServerTls::open(settings, Endpoint::Client, traffic.protocols()))
         .transpose()
         .map_err(|error| format!("failed to create TLS listener: {error}"))?;
-    Ok(ClientEndpoint {
-        traffic,
-        insecure: tls.is_none(),
-        tls,
-        identifies_clients: false,
-    })
+    Ok(ClientEndpoint { traffic, insecure: tls.is_none(), tls, identifies_clients: false })
 }
 
 async fn bind(address: &str) -> Result<BoundSocket, String> {
@@ -349,11 +338,8 @@ impl Proxy {
     ) -> Result<Self, String> {
         let namespace = Namespace::new(&options.namespace);
         let metrics = ProxyMetrics::new();
-        let watches = WatchProxy::new(
-            upstream.clone(),
-            namespace.clone(),
-            metrics.events_coalescing.clone(),
-        );
+        let watches =
+            WatchProxy::new(upstream.clone(), namespace.clone(), metrics.events_coalescing.clone());
         let advertised = options.advertise_client_url.as_str();
         let itself = match advertised {
             "" => None,
@@ -492,16 +478,13 @@ impl Proxy {
 }
 
 fn one_answer(message: Bytes) -> Response<Body> {
-    let frames = [
-        Ok(Frame::data(framed(PLAIN, &message))),
-        trailers(&Status::ok("")).map(Frame::trailers),
-    ];
+    let frames =
+        [Ok(Frame::data(framed(PLAIN, &message))), trailers(&Status::ok("")).map(Frame::trailers)];
     let body = StreamBody::new(futures::stream::iter(frames));
     let mut response = Response::new(Body::new(body));
-    response.headers_mut().insert(
-        header::CONTENT_TYPE,
-        HeaderValue::from_static("application/grpc"),
-    );
+    response
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     response
 }
 

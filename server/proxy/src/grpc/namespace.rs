@@ -188,19 +188,14 @@ mod tests {
                 ..Default::default()
             })),
         };
-        let nested = TxnRequest {
-            failure: vec![put("b")],
-            ..Default::default()
-        };
+        let nested = TxnRequest { failure: vec![put("b")], ..Default::default() };
         let mut request = TxnRequest {
             compare: vec![Compare {
                 key: "a".into(),
                 range_end: "\0".into(),
                 ..Default::default()
             }],
-            success: vec![RequestOp {
-                request: Some(request_op::Request::RequestTxn(nested)),
-            }],
+            success: vec![RequestOp { request: Some(request_op::Request::RequestTxn(nested)) }],
             failure: Vec::new(),
         };
         namespace.txn(&mut request).expect("keys");
@@ -210,10 +205,7 @@ mod tests {
             panic!("still a transaction");
         };
         assert_eq!(nested.failure[0], put("ns/b"));
-        assert_eq!(
-            namespace.put(&mut PutRequest::default()),
-            Err(EtcdError::EmptyKey)
-        );
+        assert_eq!(namespace.put(&mut PutRequest::default()), Err(EtcdError::EmptyKey));
     }
 
     #[test]

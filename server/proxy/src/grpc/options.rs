@@ -131,9 +131,7 @@ pub struct Options {
 fn parse_time(text: &str) -> Result<Duration, String> {
     // A negative time switches off what it is for, as zero does.
     let nanoseconds = parse_duration(text)?;
-    Ok(Duration::from_nanos(
-        u64::try_from(nanoseconds).unwrap_or(0),
-    ))
+    Ok(Duration::from_nanos(u64::try_from(nanoseconds).unwrap_or(0)))
 }
 
 fn path(text: &str) -> Option<std::path::PathBuf> {
@@ -150,16 +148,10 @@ impl Options {
             return Err(format!("invalid resolver-ttl {}", self.resolver_ttl));
         }
         if self.resolver_prefix.is_empty() && self.resolver_ttl > 0 {
-            return Err(format!(
-                "invalid resolver-prefix {:?}",
-                self.resolver_prefix
-            ));
+            return Err(format!("invalid resolver-prefix {:?}", self.resolver_prefix));
         }
         if !self.resolver_prefix.is_empty() && self.advertise_client_url.is_empty() {
-            return Err(format!(
-                "invalid advertise-client-url {:?}",
-                self.advertise_client_url
-            ));
+            return Err(format!("invalid advertise-client-url {:?}", self.advertise_client_url));
         }
         if self.auto_tls && self.self_signed_cert_validity == 0 {
             return Err("selfSignedCertValidity is invalid,it should be greater than 0".to_owned());
@@ -176,9 +168,7 @@ impl Options {
             ));
         }
         if oldest == Some(TlsVersion::Tls13) && !self.cipher_suites().is_empty() {
-            return Err(
-                "cipher suites cannot be configured when only TLS1.3 is enabled".to_owned(),
-            );
+            return Err("cipher suites cannot be configured when only TLS1.3 is enabled".to_owned());
         }
         check_cipher_suite_names(&self.cipher_suites())?;
         Ok(())
@@ -214,9 +204,7 @@ impl Options {
 
     /// TLS with the cluster; nothing: only for endpoints that say `https://`.
     pub fn dial_tls(&self) -> Option<TlsSettings> {
-        let is_given = [&self.cacert, &self.cert, &self.key]
-            .iter()
-            .any(|file| !file.is_empty());
+        let is_given = [&self.cacert, &self.cert, &self.key].iter().any(|file| !file.is_empty());
         (is_given || self.insecure_skip_tls_verify).then(|| TlsSettings {
             cert_file: path(&self.cert),
             key_file: path(&self.key),
@@ -276,21 +264,14 @@ mod tests {
             (&["--resolver-prefix=a"][..], "invalid resolver-ttl 0"),
             (&["--resolver-ttl=5"], "invalid resolver-prefix \"\""),
             (
-                &[
-                    "--resolver-prefix=a",
-                    "--resolver-ttl=5",
-                    "--advertise-client-url=",
-                ],
+                &["--resolver-prefix=a", "--resolver-ttl=5", "--advertise-client-url="],
                 "invalid advertise-client-url \"\"",
             ),
             (
                 &["--auto-tls", "--self-signed-cert-validity=0"],
                 "selfSignedCertValidity is invalid,it should be greater than 0",
             ),
-            (
-                &["--tls-min-version=TLS1.1"],
-                "tls-min-version is invalid: unexpected TLS version",
-            ),
+            (&["--tls-min-version=TLS1.1"], "tls-min-version is invalid: unexpected TLS version"),
             (
                 &["--tls-min-version=TLS1.3", "--tls-max-version=TLS1.2"],
                 "min version (TLS1.3) is greater than max version (TLS1.2)",

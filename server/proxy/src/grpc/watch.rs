@@ -88,17 +88,9 @@ impl Subject {
         }
         let (key, range_end) = match namespace.is_empty() {
             true => (request.key.clone(), request.range_end.clone()),
-            false => (
-                namespace.key(&request.key),
-                namespace.range_end(&request.range_end),
-            ),
+            false => (namespace.key(&request.key), namespace.range_end(&request.range_end)),
         };
-        Self {
-            key,
-            range_end,
-            prev_kv: request.prev_kv,
-            credentials,
-        }
+        Self { key, range_end, prev_kv: request.prev_kv, credentials }
     }
 
     fn headers(&self) -> HeaderMap {
@@ -175,9 +167,7 @@ impl ClientStream {
     fn send(&self, answer: &WatchResponse) {
         let sent = self.answers.try_send(frame::encode(answer));
         if let Err(mpsc::error::TrySendError::Full(_)) = sent {
-            self.fail(Status::unavailable(
-                "the client reads its watches too slowly",
-            ));
+            self.fail(Status::unavailable("the client reads its watches too slowly"));
         }
     }
 
@@ -233,9 +223,7 @@ impl WatchProxy {
             .map(|group| {
                 let group = group.lock();
                 let receivers = group.broadcasts.iter().map(|one| one.receivers.len());
-                receivers
-                    .map(|count| count.saturating_sub(1))
-                    .sum::<usize>()
+                receivers.map(|count| count.saturating_sub(1)).sum::<usize>()
             })
             .sum()
     }
@@ -250,10 +238,7 @@ impl WatchProxy {
             requires_leader: headers.get("hasleader").is_some_and(|it| it == "true"),
             watches: Mutex::default(),
         });
-        let guard = StreamGuard {
-            proxy: self.clone(),
-            stream: Arc::clone(&stream),
-        };
+        let guard = StreamGuard { proxy: self.clone(), stream: Arc::clone(&stream) };
         tokio::spawn(self.clone().read(headers, body, stream));
         let frames = async_stream::stream! {
             let _guard = guard;
@@ -273,10 +258,9 @@ impl WatchProxy {
             yield trailers(&status).map(Frame::trailers);
         };
         let mut response = Response::new(Body::new(StreamBody::new(frames)));
-        response.headers_mut().insert(
-            header::CONTENT_TYPE,
-            HeaderValue::from_static("application/grpc"),
-        );
+        response
+            .headers_mut()
+            .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
         response
     }
 
@@ -367,18 +351,12 @@ impl WatchProxy {
         let number = self.next_number();
         let stream = Arc::clone(&receiver.stream);
         let watches = (subject.clone(), number);
-        stream
-            .watches
-            .lock()
-            .opened
-            .insert(receiver.watch_id, watches);
+        stream.watches.lock().opened.insert(receiver.watch_id, watches);
         let mut groups = self.0.groups.lock();
         let group = Arc::clone(groups.entry(subject.clone()).or_default());
         let mut locked = group.lock();
         let broadcast = self.next_number();
-        let follow = self
-            .clone()
-            .follow(subject, Arc::clone(&group), broadcast, start_revision);
+        let follow = self.clone().follow(subject, Arc::clone(&group), broadcast, start_revision);
         locked.broadcasts.push(Broadcast {
             number: broadcast,
             next_revision: start_revision,
@@ -422,10 +400,7 @@ impl WatchProxy {
         start_revision: i64,
     ) {
         let mut start_revision = start_revision;
-        while let Some(status) = self
-            .follow_once(&subject, &group, number, start_revision)
-            .await
-        {
+        while let Some(status) = self.follow_once(&subject, &group, number, start_revision).await {
             match group.lock().lost(number, &status) {
                 Some(next_revision) => start_revision = next_revision,
                 None => break,
@@ -434,9 +409,7 @@ impl WatchProxy {
         }
         let mut groups = self.0.groups.lock();
         if group.lock().broadcasts.is_empty()
-            && groups
-                .get(&subject)
-                .is_some_and(|current| Arc::ptr_eq(current, &group))
+            && groups.get(&subject).is_some_and(|current| Arc::ptr_eq(current, &group))
         {
             groups.remove(&subject);
         }
@@ -502,10 +475,8 @@ impl Group {
     }
 
     fn remove(&mut self, receiver: u64) -> Option<Receiver> {
-        let position = self
-            .broadcasts
-            .iter()
-            .position(|one| one.receivers.contains_key(&receiver))?;
+        let position =
+            self.broadcasts.iter().position(|one| one.receivers.contains_key(&receiver))?;
         let removed = self.broadcasts[position].receivers.remove(&receiver);
         if self.broadcasts[position].receivers.is_empty() {
             self.broadcasts.swap_remove(position);
@@ -535,12 +506,7 @@ impl Group {
             cancel_reason: status.message().to_owned(),
             ..Default::default()
         };
-        for receiver in self
-            .broadcasts
-            .swap_remove(position)
-            .receivers
-            .into_values()
-        {
+        for receiver in self.broadcasts.swap_remove(position).receivers.into_values() {
             receiver.canceled(&answer);
         }
         None
@@ -560,12 +526,7 @@ impl Group {
                 }
                 return false;
             }
-            for receiver in self
-                .broadcasts
-                .swap_remove(position)
-                .receivers
-                .into_values()
-            {
+            for receiver in self.broadcasts.swap_remove(position).receivers.into_values() {
                 receiver.canceled(&answer);
             }
             return false;
@@ -615,11 +576,8 @@ impl Broadcast {
             }
             return;
         }
-        let events: Vec<(i64, Event)> = answer
-            .events
-            .into_iter()
-            .map(|event| (revision_of(&event), event))
-            .collect();
+        let events: Vec<(i64, Event)> =
+            answer.events.into_iter().map(|event| (revision_of(&event), event)).collect();
         if let Some((last, _)) = events.last() {
             self.next_revision = self.next_revision.max(last + 1);
         }
@@ -682,12 +640,8 @@ impl Receiver {
             return;
         }
         self.last_header = header;
-        let answer = WatchResponse {
-            header,
-            watch_id: self.watch_id,
-            events: wanted,
-            ..Default::default()
-        };
+        let answer =
+            WatchResponse { header, watch_id: self.watch_id, events: wanted, ..Default::default() };
         if self.wants_fragments {
             for piece in fragments(answer) {
                 self.stream.send(&piece);
@@ -729,11 +683,7 @@ fn fragments(answer: WatchResponse) -> Vec<WatchResponse> {
     if answer.encoded_len() < FRAGMENT_BYTES {
         return vec![answer];
     }
-    let empty = WatchResponse {
-        events: Vec::new(),
-        fragment: true,
-        ..answer
-    };
+    let empty = WatchResponse { events: Vec::new(), fragment: true, ..answer };
     let mut pieces = vec![empty.clone()];
     let mut bytes = 0;
     for event in answer.events {
@@ -759,10 +709,7 @@ struct Requests {
 
 impl Requests {
     fn new(body: RequestBody) -> Self {
-        Self {
-            body,
-            received: BytesMut::new(),
-        }
+        Self { body, received: BytesMut::new() }
     }
 
     async fn next(&mut self) -> Option<Result<WatchRequest, Status>> {

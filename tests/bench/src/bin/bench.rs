@@ -104,11 +104,7 @@ async fn compare(arguments: &Arguments) -> Result<ExitCode, Box<dyn std::error::
         return Err(format!("{} is not on a disk", arguments.data.display()).into());
     }
     fs::create_dir_all(&arguments.results)?;
-    let mut raw = File::create(
-        arguments
-            .results
-            .join(format!("{}.jsonl", utc("%Y%m%dT%H%M%S"))),
-    )?;
+    let mut raw = File::create(arguments.results.join(format!("{}.jsonl", utc("%Y%m%dT%H%M%S"))))?;
     let programs = [
         Program {
             name: "etcd".to_owned(),
@@ -128,11 +124,7 @@ async fn compare(arguments: &Arguments) -> Result<ExitCode, Box<dyn std::error::
 
     let mut results = Results::default();
     let mut failures = Vec::new();
-    let wanted = arguments
-        .groups
-        .iter()
-        .copied()
-        .filter(|group| plan.wants_group(*group));
+    let wanted = arguments.groups.iter().copied().filter(|group| plan.wants_group(*group));
     for group in wanted {
         for alternation in 0..alternations(arguments, group) {
             results.alternate();
@@ -167,10 +159,7 @@ async fn compare(arguments: &Arguments) -> Result<ExitCode, Box<dyn std::error::
     let tables = results.tables(["etcd", "MetaStore"]);
     println!("{tables}");
     if arguments.threads {
-        println!(
-            "CPU of our server by thread, µs per operation:\n{}",
-            results.threads(1)
-        );
+        println!("CPU of our server by thread, µs per operation:\n{}", results.threads(1));
     }
     let (judged, missed) = results.verdict();
     println!("{} of {judged} requirements missed", missed.len());
@@ -178,35 +167,21 @@ async fn compare(arguments: &Arguments) -> Result<ExitCode, Box<dyn std::error::
     if let Some(page) = &arguments.page {
         fs::write(page.with_extension("svg"), results.picture())?;
         let verdict = format!("{} of {judged} requirements missed.", missed.len());
-        write_page(
-            page,
-            &format!("{}\n\n{tables}\n{verdict}", heading(arguments, &shape)),
-        )?;
+        write_page(page, &format!("{}\n\n{tables}\n{verdict}", heading(arguments, &shape)))?;
     }
     // A missed requirement is a finding, not a failure of the measurement.
-    Ok(if failures.is_empty() {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    })
+    Ok(if failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn plan(arguments: &Arguments) -> Result<Plan, String> {
     let known = names();
     for only in &arguments.only {
         let family = format!("{only}-");
-        if !known
-            .iter()
-            .any(|name| name == only || name.starts_with(&family))
-        {
+        if !known.iter().any(|name| name == only || name.starts_with(&family)) {
             return Err(format!("no row {only}; there are {}", known.join(", ")));
         }
     }
-    let seconds = if arguments.quick || arguments.short {
-        2.0
-    } else {
-        5.0
-    };
+    let seconds = if arguments.quick || arguments.short { 2.0 } else { 5.0 };
     let keys = if arguments.quick { 200_000 } else { 1_000_000 };
     Ok(Plan {
         only: arguments.only.clone(),
@@ -234,15 +209,8 @@ fn heading(arguments: &Arguments, shape: &str) -> String {
         .skip(1)
         .filter(|word| !word.contains('/'))
         .filter(|word| {
-            ![
-                "--etcd",
-                "--metastore",
-                "--data",
-                "--page",
-                "--results",
-                "--second-opinion",
-            ]
-            .contains(&word.as_str())
+            !["--etcd", "--metastore", "--data", "--page", "--results", "--second-opinion"]
+                .contains(&word.as_str())
         })
         .collect();
     let command = match words.as_slice() {
@@ -278,13 +246,8 @@ fn machine_shape(data: &Path) -> Result<String, std::io::Error> {
 
 fn first_value(file: &str, name: &str) -> String {
     let text = fs::read_to_string(file).unwrap_or_default();
-    let line = text
-        .lines()
-        .find(|line| line.starts_with(name))
-        .unwrap_or_default();
-    line.split_once(':')
-        .map_or("unknown", |(_, value)| value.trim())
-        .to_owned()
+    let line = text.lines().find(|line| line.starts_with(name)).unwrap_or_default();
+    line.split_once(':').map_or("unknown", |(_, value)| value.trim()).to_owned()
 }
 
 /// Median time of a small write and its sync: the floor of every put.
@@ -306,10 +269,7 @@ fn sync_time(directory: &Path) -> Result<Duration, std::io::Error> {
 
 /// The time now, by `date`.
 fn utc(format: &str) -> String {
-    let output = Command::new("date")
-        .arg("-u")
-        .arg(format!("+{format}"))
-        .output();
+    let output = Command::new("date").arg("-u").arg(format!("+{format}")).output();
     output.map_or_else(
         |_| "at an unknown time".to_owned(),
         |output| String::from_utf8_lossy(&output.stdout).trim().to_owned(),

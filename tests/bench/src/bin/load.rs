@@ -70,10 +70,7 @@ async fn main() -> ExitCode {
         endpoints: arguments.endpoints,
         clients: arguments.clients,
         connections: arguments.connections,
-        keys: KeySpace {
-            prefix: arguments.prefix,
-            keys: arguments.keys,
-        },
+        keys: KeySpace { prefix: arguments.prefix, keys: arguments.keys },
         key_order: arguments.key_order,
         value_bytes: arguments.value_bytes,
         page: arguments.page,
@@ -87,15 +84,8 @@ async fn main() -> ExitCode {
     };
     match run_for(&options, Duration::from_secs_f64(arguments.seconds)).await {
         Ok(report) => {
-            println!(
-                "{}",
-                serde_json::to_string(&report).expect("a report is plain data")
-            );
-            if report.errors == 0 {
-                ExitCode::SUCCESS
-            } else {
-                ExitCode::FAILURE
-            }
+            println!("{}", serde_json::to_string(&report).expect("a report is plain data"));
+            if report.errors == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
         }
         Err(error) => {
             eprintln!("load: {error}");

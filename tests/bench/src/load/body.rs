@@ -66,11 +66,7 @@ impl Template {
 
     /// A read of one key.
     pub fn get(keys: &KeySpace, serializable: bool) -> Self {
-        let request = RangeRequest {
-            key: keys.key(0).into(),
-            serializable,
-            ..Default::default()
-        };
+        let request = RangeRequest { key: keys.key(0).into(), serializable, ..Default::default() };
         Self::find_key(keys, &request)
     }
 
@@ -92,9 +88,7 @@ impl Template {
     pub fn fill_stamped(&self, number: u64, stamp: u64, random: &mut StdRng) -> Bytes {
         let mut body = BytesMut::from(self.fill(number, random));
         let mut value = &mut body[self.value.clone()];
-        value
-            .write_all(&stamp.to_be_bytes())
-            .expect("a value has room for a stamp");
+        value.write_all(&stamp.to_be_bytes()).expect("a value has room for a stamp");
         body.freeze()
     }
 
@@ -105,11 +99,7 @@ impl Template {
             .windows(key.len())
             .position(|window| window == key)
             .expect("the request holds the key");
-        Self {
-            body,
-            digits: start + keys.prefix.len()..start + KEY_BYTES,
-            value: 0..0,
-        }
+        Self { body, digits: start + keys.prefix.len()..start + KEY_BYTES, value: 0..0 }
     }
 }
 
@@ -133,10 +123,7 @@ mod tests {
 
     #[test]
     fn a_filled_template_is_the_request_of_that_key() {
-        let keys = KeySpace {
-            prefix: "bench/".to_owned(),
-            keys: 10,
-        };
+        let keys = KeySpace { prefix: "bench/".to_owned(), keys: 10 };
         let mut random = StdRng::from_os_rng();
         let body = Template::put(&keys, 256).fill_stamped(1234, 7, &mut random);
         let put = PutRequest::decode(&body[5..]).unwrap();

@@ -23,17 +23,12 @@ pub async fn spawn(
     for client in 0..options.clients {
         let index = client % connections.len();
         let connection = &mut connections[index];
-        let request = LeaseGrantRequest {
-            ttl: TTL_SECONDS,
-            id: 0,
-        };
-        let granted: LeaseGrantResponse = connection
-            .unary("etcdserverpb.Lease/LeaseGrant", &request)
-            .await?;
+        let request = LeaseGrantRequest { ttl: TTL_SECONDS, id: 0 };
+        let granted: LeaseGrantResponse =
+            connection.unary("etcdserverpb.Lease/LeaseGrant", &request).await?;
         let request = frame(&LeaseKeepAliveRequest { id: granted.id });
-        let stream = connection
-            .stream("etcdserverpb.Lease/LeaseKeepAlive", request.clone())
-            .await?;
+        let stream =
+            connection.stream("etcdserverpb.Lease/LeaseKeepAlive", request.clone()).await?;
         tasks.spawn(keep_alive(stream, request, Arc::clone(shared)));
     }
     Ok(())

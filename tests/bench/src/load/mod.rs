@@ -126,10 +126,7 @@ impl LoadOptions {
             endpoints,
             clients: 1,
             connections: 16,
-            keys: KeySpace {
-                prefix: "bench/".to_owned(),
-                keys: 100_000,
-            },
+            keys: KeySpace { prefix: "bench/".to_owned(), keys: 100_000 },
             key_order: KeyOrder::Random,
             value_bytes: 256,
             page: 500,
@@ -233,9 +230,7 @@ pub async fn run_until(
         }
     };
     if timeout(GRACE, stragglers).await.is_err() {
-        total.fail(&CallError::Unexpected(format!(
-            "calls without an answer after {GRACE:?}"
-        )));
+        total.fail(&CallError::Unexpected(format!("calls without an answer after {GRACE:?}")));
     }
     Ok(report(options, &total, &usage))
 }
@@ -300,10 +295,7 @@ impl Pace {
         let between_calls = options.rate.map(|rate| Duration::from_secs_f64(1.0 / rate));
         let offset = between_calls.unwrap_or_default() * u32::try_from(client).unwrap_or(u32::MAX);
         let clients = u32::try_from(options.clients).unwrap_or(u32::MAX);
-        Self {
-            due: started + offset,
-            interval: between_calls.map(|between| between * clients),
-        }
+        Self { due: started + offset, interval: between_calls.map(|between| between * clients) }
     }
 
     /// Waits until the next call is due and returns the moment its latency counts from: when it was

@@ -45,10 +45,7 @@ fn describe(random: &mut StdRng) -> Value {
     let node = random.random_range(0..NODES);
     let name = format!("service-{workload}");
     let namespace = format!("team-{}", workload % 40);
-    let template_hash = format!(
-        "{:010x}",
-        u64::from(workload) * 0x9e37_79b9 % 0xff_ffff_ffff
-    );
+    let template_hash = format!("{:010x}", u64::from(workload) * 0x9e37_79b9 % 0xff_ffff_ffff);
     let mut uid = || {
         let (high, low): (u64, u64) = (random.random(), random.random());
         format!(
@@ -65,19 +62,10 @@ fn describe(random: &mut StdRng) -> Value {
     let time = |later: u32| {
         let second = (second + later) % 86_400;
         let (hour, minute) = (second / 3600, second / 60 % 60);
-        format!(
-            "2026-11-{:02}T{hour:02}:{minute:02}:{:02}Z",
-            second % 28 + 1,
-            second % 60
-        )
+        format!("2026-11-{:02}T{hour:02}:{minute:02}:{:02}Z", second % 28 + 1, second % 60)
     };
     let suffix: u32 = random.random_range(0..0xf_ffff);
-    let address = format!(
-        "10.{}.{}.{}",
-        node / 256,
-        node % 256,
-        random.random_range(2..255)
-    );
+    let address = format!("10.{}.{}.{}", node / 256, node % 256, random.random_range(2..255));
     let labels = json!({"app.kubernetes.io/name": name, "app.kubernetes.io/part-of": "shop", "pod-template-hash": template_hash});
     let managed = |manager: &str, fields: &str, later: u32| {
         json!({"manager": manager, "operation": "Update", "apiVersion": "v1", "time": time(later),
@@ -157,9 +145,7 @@ fn encode_value(field: u32, value: &Value, encoded: &mut Vec<u8>) {
     match value {
         Value::Null => {}
         Value::String(text) => bytes(text.as_bytes()),
-        Value::Array(items) => items
-            .iter()
-            .for_each(|item| encode_value(field, item, encoded)),
+        Value::Array(items) => items.iter().for_each(|item| encode_value(field, item, encoded)),
         Value::Object(fields) => {
             let mut message = Vec::new();
             for (number, value) in (1..).zip(fields.values()) {
@@ -169,9 +155,7 @@ fn encode_value(field: u32, value: &Value, encoded: &mut Vec<u8>) {
         }
         Value::Bool(_) | Value::Number(_) => {
             prost::encoding::encode_varint(u64::from(field << 3), encoded);
-            let number = value
-                .as_u64()
-                .unwrap_or(u64::from(value == &Value::Bool(true)));
+            let number = value.as_u64().unwrap_or(u64::from(value == &Value::Bool(true)));
             prost::encoding::encode_varint(number, encoded);
         }
     }

@@ -106,9 +106,8 @@ impl Worker {
             Operation::List => self.list().await,
             Operation::Page => self.read_page(0).await,
             Operation::PageRandom => {
-                let first = self
-                    .random
-                    .random_range(0..self.keys.keys - self.page.min(self.keys.keys - 1));
+                let first =
+                    self.random.random_range(0..self.keys.keys - self.page.min(self.keys.keys - 1));
                 self.read_page(first).await
             }
             Operation::Count => self.count().await,
@@ -173,10 +172,7 @@ impl Worker {
     }
 
     async fn execute(&mut self, success: Vec<RequestOp>) -> Result<(), CallError> {
-        let request = TxnRequest {
-            success,
-            ..Default::default()
-        };
+        let request = TxnRequest { success, ..Default::default() };
         self.connection.call(&self.txn, frame(&request)).await?;
         Ok(())
     }
@@ -197,10 +193,7 @@ impl Worker {
             ..Default::default()
         };
         let method = &self.range_stream;
-        let bytes = self
-            .connection
-            .call_for_stream(method, frame(&request))
-            .await?;
+        let bytes = self.connection.call_for_stream(method, frame(&request)).await?;
         self.expect_bytes(self.keys.keys, bytes)?;
         Ok(self.keys.keys)
     }
@@ -272,10 +265,7 @@ impl Worker {
         let answer = self.connection.call(&self.range, frame(&request)).await?;
         let count = wire::number(&answer, 4);
         if count != self.keys.keys {
-            return Err(CallError::Unexpected(format!(
-                "{count} keys, not {}",
-                self.keys.keys
-            )));
+            return Err(CallError::Unexpected(format!("{count} keys, not {}", self.keys.keys)));
         }
         Ok(1)
     }
@@ -299,9 +289,7 @@ impl Worker {
 
     /// An answer with fewer bytes than the values alone have is not the answer to the question.
     fn expect_bytes(&self, values: u64, bytes: usize) -> Result<(), CallError> {
-        let least = usize::try_from(values)
-            .unwrap_or(usize::MAX)
-            .saturating_mul(self.value_bytes);
+        let least = usize::try_from(values).unwrap_or(usize::MAX).saturating_mul(self.value_bytes);
         if bytes < least {
             return Err(CallError::Unexpected(format!(
                 "{bytes} bytes instead of {values} values; are the keys loaded?"
@@ -312,24 +300,13 @@ impl Worker {
 }
 
 fn get_operation(key: Bytes) -> RequestOp {
-    let range = RangeRequest {
-        key,
-        ..Default::default()
-    };
-    RequestOp {
-        request: Some(request_op::Request::RequestRange(range)),
-    }
+    let range = RangeRequest { key, ..Default::default() };
+    RequestOp { request: Some(request_op::Request::RequestRange(range)) }
 }
 
 fn put_operation(key: Bytes, value: Bytes) -> RequestOp {
-    let put = PutRequest {
-        key,
-        value,
-        ..Default::default()
-    };
-    RequestOp {
-        request: Some(request_op::Request::RequestPut(put)),
-    }
+    let put = PutRequest { key, value, ..Default::default() };
+    RequestOp { request: Some(request_op::Request::RequestPut(put)) }
 }
 
 /// The mod revision of the key that the failure branch read; 0 when there is none.

@@ -55,25 +55,19 @@ pub async fn spawn(
         delivered: AtomicU64::new(0),
         window: Semaphore::new(options.clients),
     });
-    let keys = KeySpace {
-        prefix: PREFIX.to_owned(),
-        keys: options.keys.keys,
-    };
+    let keys = KeySpace { prefix: PREFIX.to_owned(), keys: options.keys.keys };
     let create = frame(&WatchRequest {
-        request_union: Some(watch_request::RequestUnion::CreateRequest(
-            WatchCreateRequest {
-                key: PREFIX.into(),
-                range_end: keys.end().into(),
-                ..Default::default()
-            },
-        )),
+        request_union: Some(watch_request::RequestUnion::CreateRequest(WatchCreateRequest {
+            key: PREFIX.into(),
+            range_end: keys.end().into(),
+            ..Default::default()
+        })),
     });
     let mut connections = connect(options, options.streams).await?;
     for index in 0..options.streams {
         let slot = index % connections.len();
-        let mut stream = connections[slot]
-            .stream("etcdserverpb.Watch/Watch", create.clone())
-            .await?;
+        let mut stream =
+            connections[slot].stream("etcdserverpb.Watch/Watch", create.clone()).await?;
         let own = options.watchers / options.streams
             + usize::from(index < options.watchers % options.streams);
         for _ in 1..own {
@@ -92,12 +86,7 @@ pub async fn spawn(
     for client in 0..options.clients {
         let connection = connections[client % connections.len()].clone();
         let template = Template::put(&keys, options.value_bytes);
-        tasks.spawn(write(
-            connection,
-            template,
-            keys.clone(),
-            Arc::clone(&fan_out),
-        ));
+        tasks.spawn(write(connection, template, keys.clone(), Arc::clone(&fan_out)));
     }
     Ok(())
 }
@@ -180,8 +169,7 @@ impl FanOut {
     fn arrived(&self, events: u64, created: usize) {
         let before = self.delivered.fetch_add(events, Relaxed);
         let puts_delivered = (before + events) / self.watchers - before / self.watchers;
-        self.window
-            .add_permits(usize::try_from(puts_delivered).unwrap_or(0));
+        self.window.add_permits(usize::try_from(puts_delivered).unwrap_or(0));
         let known = self.created.fetch_add(created, Relaxed) + created;
         if created > 0 && known as u64 >= self.watchers {
             self.all_created.notify_one();
@@ -193,7 +181,5 @@ impl FanOut {
 fn stamp(event: &[u8]) -> u64 {
     // Event.kv → KeyValue.value
     let value = wire::bytes(wire::bytes(event, 2), 5);
-    value
-        .first_chunk()
-        .map_or(0, |bytes| u64::from_be_bytes(*bytes))
+    value.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }

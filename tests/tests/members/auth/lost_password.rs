@@ -11,10 +11,8 @@ fn auth(member: &Member) -> AuthClient<tonic::transport::Channel> {
 }
 
 async fn lets_in(member: &Member, password: &str) -> bool {
-    let request = pb::AuthenticateRequest {
-        name: "root".to_owned(),
-        password: password.to_owned(),
-    };
+    let request =
+        pb::AuthenticateRequest { name: "root".to_owned(), password: password.to_owned() };
     match auth(member).authenticate(request).await {
         Ok(_) => true,
         Err(status) if status.message().contains("authentication failed") => false,
@@ -40,10 +38,8 @@ async fn the_owner_of_a_member_gives_root_another_password() {
             ..pb::AuthUserAddRequest::default()
         };
         auth(first).user_add(root).await.unwrap();
-        let role = pb::AuthUserGrantRoleRequest {
-            user: "root".to_owned(),
-            role: "root".to_owned(),
-        };
+        let role =
+            pb::AuthUserGrantRoleRequest { user: "root".to_owned(), role: "root".to_owned() };
         auth(first).user_grant_role(role).await.unwrap();
         let enable = pb::AuthEnableRequest {};
         auth(first).auth_enable(enable).await.unwrap();

@@ -309,10 +309,7 @@ fn the_matrix_has_every_call() {
         wanted.extend(calls);
     }
     let named: BTreeSet<String> = CALLS.iter().map(|(call, _)| (*call).to_owned()).collect();
-    assert_eq!(
-        named, wanted,
-        "calls of the matrix (left), of the API (right)"
-    );
+    assert_eq!(named, wanted, "calls of the matrix (left), of the API (right)");
     let script = [
         keys(&["root"]),
         leases_and_members(&["root"], "root"),
@@ -320,10 +317,8 @@ fn the_matrix_has_every_call() {
         administration(&["root", "alice"], "root", "none: login root rootpw"),
     ]
     .concat();
-    let commands: BTreeSet<&str> = script
-        .lines()
-        .filter_map(|line| line.split(' ').nth(1))
-        .collect();
+    let commands: BTreeSet<&str> =
+        script.lines().filter_map(|line| line.split(' ').nth(1)).collect();
     for (call, own) in CALLS {
         assert!(own.iter().any(|one| commands.contains(one)), "{call}");
     }
@@ -364,25 +359,14 @@ async fn add_everybody(stores: &mut Stores) {
         .await;
 }
 
-const EVERYBODY: &[&str] = &[
-    "root",
-    "alice",
-    "bob",
-    "carol",
-    "none",
-    "bad",
-    "old",
-    "bearer-alice",
-    "authorization-alice",
-];
+const EVERYBODY: &[&str] =
+    &["root", "alice", "bob", "carol", "none", "bad", "old", "bearer-alice", "authorization-alice"];
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs programs of others"]
 async fn everybody_may_everything_without_authentication() {
     let mut stores = Stores::start(&[]).await;
-    stores
-        .run("none: put r1 v\nnone: put b1 v\nnone: put secret v\nnone: role-add role")
-        .await;
+    stores.run("none: put r1 v\nnone: put b1 v\nnone: put secret v\nnone: role-add role").await;
     let everybody = ["none", "bad", "old"];
     stores.run(&keys(&everybody)).await;
     stores.run(&leases_and_members(&everybody, "none")).await;

@@ -32,10 +32,7 @@ fn stores(clusters: Vec<Cluster>, places: &[usize]) -> Stores {
             .zip(places)
             .map(|(cluster, place)| Session::new(&cluster.members[*place].endpoint()))
             .collect(),
-        _members: clusters
-            .into_iter()
-            .flat_map(|cluster| cluster.members)
-            .collect(),
+        _members: clusters.into_iter().flat_map(|cluster| cluster.members).collect(),
         _folder: None,
     }
 }
@@ -75,10 +72,7 @@ async fn leadership_is_handed_over_as_in_etcd() {
         }
         let mut answers = Vec::new();
         let moved = async |client: &metastore_tests::Client, target: u64| {
-            let request = pb::MoveLeaderRequest {
-                target_id: target,
-                ..Default::default()
-            };
+            let request = pb::MoveLeaderRequest { target_id: target, ..Default::default() };
             let answer = client.maintenance.clone().move_leader(request).await;
             answer.map(|answer| assert_eq!(answer.into_inner().header, None))
         };
@@ -90,31 +84,13 @@ async fn leadership_is_handed_over_as_in_etcd() {
         answers.push(shown("to itself", moved(&leads, ids[0]).await));
         let promoted = async |client: &metastore_tests::Client, id: u64| {
             let request = pb::MemberPromoteRequest { id };
-            client
-                .cluster
-                .clone()
-                .member_promote(request)
-                .await
-                .map(drop)
+            client.cluster.clone().member_promote(request).await.map(drop)
         };
         answers.push(shown("promotes a voter", promoted(&leads, ids[1]).await));
-        answers.push(shown(
-            "promotes a voter at the follower",
-            promoted(&follows, ids[0]).await,
-        ));
-        answers.push(shown(
-            "promotes a stranger at the follower",
-            promoted(&follows, 404).await,
-        ));
-        answers.push(shown(
-            "promotes at the learner",
-            promoted(&learns, ids[2]).await,
-        ));
-        for (what, client) in [
-            ("leader", &leads),
-            ("follower", &follows),
-            ("learner", &learns),
-        ] {
+        answers.push(shown("promotes a voter at the follower", promoted(&follows, ids[0]).await));
+        answers.push(shown("promotes a stranger at the follower", promoted(&follows, 404).await));
+        answers.push(shown("promotes at the learner", promoted(&learns, ids[2]).await));
+        for (what, client) in [("leader", &leads), ("follower", &follows), ("learner", &learns)] {
             // etcd decides on it some moments after the cluster has formed.
             let status = eventually("the version of the storage", CHANGE_LIMIT, || async {
                 let status = client.status().await.map_err(|error| error.to_string())?;

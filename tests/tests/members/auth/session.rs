@@ -99,10 +99,7 @@ fn check_header(header: Option<ResponseHeader>) -> Result<ResponseHeader, Status
 }
 
 fn range_op(key: Bytes) -> RequestOp {
-    op(Op::RequestRange(RangeRequest {
-        key,
-        ..RangeRequest::default()
-    }))
+    op(Op::RequestRange(RangeRequest { key, ..RangeRequest::default() }))
 }
 
 fn put_op(key: Bytes) -> RequestOp {
@@ -114,9 +111,7 @@ fn put_op(key: Bytes) -> RequestOp {
 }
 
 fn op(request: Op) -> RequestOp {
-    RequestOp {
-        request: Some(request),
-    }
+    RequestOp { request: Some(request) }
 }
 
 fn exists(key: Bytes) -> Compare {
@@ -171,10 +166,7 @@ impl Session {
             "none" => return request,
             "bad" => "nonsense",
             "old" => "abcdefghijklmnop.1",
-            name => self
-                .tokens
-                .get(name)
-                .map_or("not-logged-in", String::as_str),
+            name => self.tokens.get(name).map_or("not-logged-in", String::as_str),
         };
         let value = format!("{prefix}{token}").parse().unwrap();
         request.metadata_mut().insert(header, value);
@@ -237,10 +229,7 @@ impl Session {
     async fn login(&mut self, words: &[String]) -> Answer {
         let kept_as = text(words, 0);
         let name = kept_as.rsplit('@').next().unwrap_or_default().to_owned();
-        let request = AuthenticateRequest {
-            name,
-            password: text(words, 1),
-        };
+        let request = AuthenticateRequest { name, password: text(words, 1) };
         let answer = self.auth.authenticate(request).await?.into_inner();
         check_header(answer.header)?;
         if answer.token.is_empty() {
@@ -316,20 +305,12 @@ impl Session {
                 let answer = call!(user_list, AuthUserListRequest {});
                 check_header(answer.header).map(|_| format!("ok {:?}", answer.users))
             }
-            "user-grant" => done!(
-                user_grant_role,
-                AuthUserGrantRoleRequest {
-                    user: first,
-                    role: second,
-                }
-            ),
-            "user-revoke" => done!(
-                user_revoke_role,
-                AuthUserRevokeRoleRequest {
-                    name: first,
-                    role: second,
-                }
-            ),
+            "user-grant" => {
+                done!(user_grant_role, AuthUserGrantRoleRequest { user: first, role: second })
+            }
+            "user-revoke" => {
+                done!(user_revoke_role, AuthUserRevokeRoleRequest { name: first, role: second })
+            }
             "role-add" => done!(role_add, AuthRoleAddRequest { name: first }),
             "role-delete" => done!(role_delete, AuthRoleDeleteRequest { role: first }),
             "role-list" => {
@@ -358,10 +339,7 @@ impl Session {
                     key: bytes(words, 2),
                     range_end: bytes(words, 3),
                 });
-                done!(
-                    role_grant_permission,
-                    AuthRoleGrantPermissionRequest { name: first, perm }
-                )
+                done!(role_grant_permission, AuthRoleGrantPermissionRequest { name: first, perm })
             }
             "forbid" => done!(
                 role_revoke_permission,
@@ -418,10 +396,7 @@ impl Session {
                 }
             }
             "compact" => {
-                let request = CompactionRequest {
-                    revision: number(words, 0),
-                    physical: false,
-                };
+                let request = CompactionRequest { revision: number(words, 0), physical: false };
                 let request = self.request(who, request);
                 match self.client.kv.compact(request).await {
                     Ok(_) => Ok("ok".to_owned()),
@@ -449,11 +424,7 @@ impl Session {
     }
 
     async fn stream(&mut self, who: &str, key: Bytes, range_end: Bytes) -> Answer {
-        let request = RangeRequest {
-            key,
-            range_end,
-            ..RangeRequest::default()
-        };
+        let request = RangeRequest { key, range_end, ..RangeRequest::default() };
         let request = self.request(who, request);
         let mut answers = self.client.kv.range_stream(request).await?.into_inner();
         let mut all = String::from("ok");
@@ -550,12 +521,7 @@ impl Session {
         &mut self,
         request: Request<impl futures::Stream<Item = LeaseKeepAliveRequest> + Send + 'static>,
     ) -> Answer {
-        let mut answers = self
-            .client
-            .lease
-            .lease_keep_alive(request)
-            .await?
-            .into_inner();
+        let mut answers = self.client.lease.lease_keep_alive(request).await?.into_inner();
         match tokio::time::timeout(STREAM_LIMIT, answers.next()).await {
             Ok(Some(answer)) => Ok(format!("ok {}", answer?.ttl)),
             _ => Ok("no answer".to_owned()),
@@ -580,38 +546,26 @@ impl Session {
             }
             "member-add" => call!(
                 cluster.member_add,
-                MemberAddRequest {
-                    peer_ur_ls: vec![text(words, 0)],
-                    is_learner: false,
-                }
+                MemberAddRequest { peer_ur_ls: vec![text(words, 0)], is_learner: false }
             ),
             "member-remove" => call!(cluster.member_remove, MemberRemoveRequest { id: id() }),
             "member-update" => call!(
                 cluster.member_update,
-                MemberUpdateRequest {
-                    id: id(),
-                    peer_ur_ls: vec!["http://127.0.0.1:1".to_owned()],
-                }
+                MemberUpdateRequest { id: id(), peer_ur_ls: vec!["http://127.0.0.1:1".to_owned()] }
             ),
             "member-promote" => call!(cluster.member_promote, MemberPromoteRequest { id: id() }),
             "status-of-member" => call!(maintenance.status, StatusRequest::default()),
             "alarm-list" => call!(maintenance.alarm, AlarmRequest::default()),
             "alarm-clear" => call!(
                 maintenance.alarm,
-                AlarmRequest {
-                    action: AlarmAction::Deactivate as i32,
-                    ..AlarmRequest::default()
-                }
+                AlarmRequest { action: AlarmAction::Deactivate as i32, ..AlarmRequest::default() }
             ),
             "hash" => call!(maintenance.hash, HashRequest {}),
             "hash-kv" => call!(maintenance.hash_kv, HashKvRequest { revision: 0 }),
             "move-leader" => {
                 call!(
                     maintenance.move_leader,
-                    MoveLeaderRequest {
-                        target_id: id(),
-                        ..Default::default()
-                    }
+                    MoveLeaderRequest { target_id: id(), ..Default::default() }
                 )
             }
             "defragment" => call!(maintenance.defragment, DefragmentRequest::default()),
@@ -627,10 +581,7 @@ impl Session {
             }
             "downgrade-cancel" => call!(
                 maintenance.downgrade,
-                DowngradeRequest {
-                    action: DowngradeAction::Cancel as i32,
-                    version: String::new(),
-                }
+                DowngradeRequest { action: DowngradeAction::Cancel as i32, version: String::new() }
             ),
             _ => return None,
         })
@@ -677,11 +628,8 @@ impl Session {
                 "ok".to_owned()
             }
             "campaign" => {
-                let request = CampaignRequest {
-                    name: first,
-                    lease,
-                    value: Bytes::from_static(b"value"),
-                };
+                let request =
+                    CampaignRequest { name: first, lease, value: Bytes::from_static(b"value") };
                 let leader = call!(election.campaign, request).leader.unwrap_or_default();
                 let shown = ok(&leader.key, lease != 0);
                 self.leaders.insert(text(words, 0), leader);
@@ -717,9 +665,7 @@ impl Session {
     /// The health service. Its answer has a number as its first field, as a `LeaseStatus` has.
     async fn health(&self, who: &str) -> Answer {
         let mut grpc = tonic::client::Grpc::new(self.client.channel.clone());
-        grpc.ready()
-            .await
-            .map_err(|error| Status::unknown(error.to_string()))?;
+        grpc.ready().await.map_err(|error| Status::unknown(error.to_string()))?;
         let codec =
             metastore_proto::codec::SmallBufferCodec::<AuthStatusRequest, LeaseStatus>::default();
         let path = "/grpc.health.v1.Health/Check".parse().unwrap();
@@ -730,23 +676,13 @@ impl Session {
 }
 
 fn number_or_zero(words: &[String], at: usize) -> i64 {
-    words
-        .get(at)
-        .and_then(|word| word.parse().ok())
-        .unwrap_or_default()
+    words.get(at).and_then(|word| word.parse().ok()).unwrap_or_default()
 }
 
 fn transaction(name: &str, key: Bytes, second: Bytes) -> Option<TxnRequest> {
-    let branches = |success, failure| TxnRequest {
-        compare: Vec::new(),
-        success,
-        failure,
-    };
+    let branches = |success, failure| TxnRequest { compare: Vec::new(), success, failure };
     Some(match name {
-        "txn-compare" => TxnRequest {
-            compare: vec![exists(key)],
-            ..TxnRequest::default()
-        },
+        "txn-compare" => TxnRequest { compare: vec![exists(key)], ..TxnRequest::default() },
         "txn-get" => branches(vec![range_op(key)], vec![range_op(second)]),
         "txn-put" => branches(vec![put_op(key)], vec![put_op(second)]),
         "txn-delete" => branches(
@@ -759,10 +695,9 @@ fn transaction(name: &str, key: Bytes, second: Bytes) -> Option<TxnRequest> {
         ),
         "txn-nested-get" => nested(branches(vec![range_op(key)], Vec::new())),
         "txn-nested-put" => nested(branches(Vec::new(), vec![put_op(key)])),
-        "txn-nested-compare" => nested(TxnRequest {
-            compare: vec![exists(key)],
-            ..TxnRequest::default()
-        }),
+        "txn-nested-compare" => {
+            nested(TxnRequest { compare: vec![exists(key)], ..TxnRequest::default() })
+        }
         "txn-read-only-nested" => branches(
             vec![
                 range_op(Bytes::from_static(b"r1")),

@@ -23,9 +23,7 @@ fn creation(key: &'static str) -> WatchRequest {
         key: Bytes::from_static(key.as_bytes()),
         ..WatchCreateRequest::default()
     };
-    WatchRequest {
-        request_union: Some(RequestUnion::CreateRequest(create)),
-    }
+    WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
 }
 
 impl Stream {
@@ -68,11 +66,7 @@ impl Stream {
 async fn seen(session: &mut Session, who: &str, script: &str) -> Vec<String> {
     let mut stream = Stream::open(session, who, "r1").await;
     let mut seen = vec![stream.next().await];
-    for line in script
-        .lines()
-        .map(str::trim)
-        .filter(|line| !line.is_empty())
-    {
+    for line in script.lines().map(str::trim).filter(|line| !line.is_empty()) {
         let answer = match line {
             "next" => stream.next().await,
             "create r1" => {
@@ -162,10 +156,7 @@ async fn a_watch_from_before_authentication_came_on_goes_on_as_in_etcd() {
         create b1
     ";
     let seen = compare(&mut stores, "none", &script).await;
-    assert!(
-        seen.last().unwrap().contains("user name is empty"),
-        "{seen:?}"
-    );
+    assert!(seen.last().unwrap().contains("user name is empty"), "{seen:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -39,17 +39,9 @@ async fn events_of_answers(
         start_revision: from,
         ..Default::default()
     };
-    let request = pb::WatchRequest {
-        request_union: Some(RequestUnion::CreateRequest(create)),
-    };
+    let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let requests = tokio_stream::iter([request]).chain(futures::stream::pending());
-    let mut answers = client
-        .watch
-        .clone()
-        .watch(requests)
-        .await
-        .unwrap()
-        .into_inner();
+    let mut answers = client.watch.clone().watch(requests).await.unwrap().into_inner();
     let mut counts = Vec::new();
     while counts.iter().sum::<usize>() < expected {
         let answer = tokio::time::timeout(deadline(ANSWER_LIMIT), answers.message())

@@ -26,10 +26,7 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(40);
 
 /// The requests of a watch that its client keeps open.
 fn watch_requests() -> impl futures::Stream<Item = pb::WatchRequest> + Send + 'static {
-    let create = pb::WatchCreateRequest {
-        key: "a".into(),
-        ..Default::default()
-    };
+    let create = pb::WatchCreateRequest { key: "a".into(), ..Default::default() };
     let create = pb::WatchRequest {
         request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)),
     };
@@ -63,14 +60,8 @@ async fn ask_everything(client: &Client) -> BTreeMap<&'static str, String> {
     let auth = AuthClient::new(client.channel.clone());
     let locks = LockClient::new(client.channel.clone());
     let elections = ElectionClient::new(client.channel.clone());
-    let leader_key = || {
-        Some(LeaderKey {
-            name: "e".into(),
-            key: "e/194".into(),
-            rev: 2,
-            lease: 404,
-        })
-    };
+    let leader_key =
+        || Some(LeaderKey { name: "e".into(), key: "e/194".into(), rev: 2, lease: 404 });
     macro_rules! ask {
         ($client:ident . $call:ident ( $request:expr )) => {{
             let mut client = $client.clone();
@@ -78,66 +69,20 @@ async fn ask_everything(client: &Client) -> BTreeMap<&'static str, String> {
         }};
     }
     let calls: Vec<(&'static str, BoxFuture<'static, Result<(), Status>>)> = vec![
-        (
-            "range",
-            ask!(kv.range(pb::RangeRequest {
-                key: "a".into(),
-                ..Default::default()
-            })),
-        ),
-        (
-            "put",
-            ask!(kv.put(pb::PutRequest {
-                key: "a".into(),
-                ..Default::default()
-            })),
-        ),
+        ("range", ask!(kv.range(pb::RangeRequest { key: "a".into(), ..Default::default() }))),
+        ("put", ask!(kv.put(pb::PutRequest { key: "a".into(), ..Default::default() }))),
         ("txn", ask!(kv.txn(pb::TxnRequest::default()))),
-        (
-            "compact",
-            ask!(kv.compact(pb::CompactionRequest {
-                revision: 1,
-                ..Default::default()
-            })),
-        ),
-        (
-            "grant",
-            ask!(lease.lease_grant(pb::LeaseGrantRequest { ttl: 10, id: 0 })),
-        ),
-        (
-            "members",
-            ask!(members.member_list(pb::MemberListRequest { linearizable: true })),
-        ),
-        (
-            "alarms",
-            ask!(maintenance.alarm(pb::AlarmRequest::default())),
-        ),
-        (
-            "disarm",
-            ask!(maintenance.alarm(pb::AlarmRequest {
-                action: 2,
-                member_id: 0,
-                alarm: 1
-            })),
-        ),
-        (
-            "auth status",
-            ask!(auth.auth_status(pb::AuthStatusRequest {})),
-        ),
+        ("compact", ask!(kv.compact(pb::CompactionRequest { revision: 1, ..Default::default() }))),
+        ("grant", ask!(lease.lease_grant(pb::LeaseGrantRequest { ttl: 10, id: 0 }))),
+        ("members", ask!(members.member_list(pb::MemberListRequest { linearizable: true }))),
+        ("alarms", ask!(maintenance.alarm(pb::AlarmRequest::default()))),
+        ("disarm", ask!(maintenance.alarm(pb::AlarmRequest { action: 2, member_id: 0, alarm: 1 }))),
+        ("auth status", ask!(auth.auth_status(pb::AuthStatusRequest {}))),
         ("users", ask!(auth.user_list(pb::AuthUserListRequest {}))),
-        (
-            "user",
-            ask!(auth.user_get(pb::AuthUserGetRequest { name: "u".into() })),
-        ),
+        ("user", ask!(auth.user_get(pb::AuthUserGetRequest { name: "u".into() }))),
         ("roles", ask!(auth.role_list(pb::AuthRoleListRequest {}))),
-        (
-            "role",
-            ask!(auth.role_get(pb::AuthRoleGetRequest { role: "r".into() })),
-        ),
-        (
-            "role add",
-            ask!(auth.role_add(pb::AuthRoleAddRequest { name: "r".into() })),
-        ),
+        ("role", ask!(auth.role_get(pb::AuthRoleGetRequest { role: "r".into() }))),
+        ("role add", ask!(auth.role_add(pb::AuthRoleAddRequest { name: "r".into() }))),
         (
             "user add",
             ask!(auth.user_add(pb::AuthUserAddRequest {
@@ -149,10 +94,12 @@ async fn ask_everything(client: &Client) -> BTreeMap<&'static str, String> {
         ("enable", ask!(auth.auth_enable(pb::AuthEnableRequest {}))),
         (
             "log in",
-            ask!(auth.authenticate(pb::AuthenticateRequest {
-                name: "u".into(),
-                password: "p".into()
-            })),
+            ask!(
+                auth.authenticate(pb::AuthenticateRequest {
+                    name: "u".into(),
+                    password: "p".into()
+                })
+            ),
         ),
         (
             "serializable range",
@@ -164,38 +111,23 @@ async fn ask_everything(client: &Client) -> BTreeMap<&'static str, String> {
         ),
         (
             "delete",
-            ask!(kv.delete_range(pb::DeleteRangeRequest {
-                key: "a".into(),
-                ..Default::default()
-            })),
+            ask!(kv.delete_range(pb::DeleteRangeRequest { key: "a".into(), ..Default::default() })),
         ),
         ("stream", {
             let mut kv = kv.clone();
             async move {
-                let request = pb::RangeRequest {
-                    key: "a".into(),
-                    ..Default::default()
-                };
+                let request = pb::RangeRequest { key: "a".into(), ..Default::default() };
                 let mut answers = kv.range_stream(request).await?.into_inner();
                 answers.message().await.map(|_| ())
             }
             .boxed()
         }),
-        (
-            "revoke",
-            ask!(lease.lease_revoke(pb::LeaseRevokeRequest { id: 404 })),
-        ),
+        ("revoke", ask!(lease.lease_revoke(pb::LeaseRevokeRequest { id: 404 }))),
         (
             "time to live",
-            ask!(lease.lease_time_to_live(pb::LeaseTimeToLiveRequest {
-                id: 404,
-                keys: true
-            })),
+            ask!(lease.lease_time_to_live(pb::LeaseTimeToLiveRequest { id: 404, keys: true })),
         ),
-        (
-            "leases",
-            ask!(lease.lease_leases(pb::LeaseLeasesRequest {})),
-        ),
+        ("leases", ask!(lease.lease_leases(pb::LeaseLeasesRequest {}))),
         ("renewal", {
             let mut lease = lease.clone();
             async move {
@@ -206,12 +138,7 @@ async fn ask_everything(client: &Client) -> BTreeMap<&'static str, String> {
             }
             .boxed()
         }),
-        (
-            "members here",
-            ask!(members.member_list(pb::MemberListRequest {
-                linearizable: false
-            })),
-        ),
+        ("members here", ask!(members.member_list(pb::MemberListRequest { linearizable: false }))),
         (
             "member add",
             ask!(members.member_add(pb::MemberAddRequest {
@@ -226,10 +153,7 @@ async fn ask_everything(client: &Client) -> BTreeMap<&'static str, String> {
                 is_learner: true
             })),
         ),
-        (
-            "member remove",
-            ask!(members.member_remove(pb::MemberRemoveRequest { id: 404 })),
-        ),
+        ("member remove", ask!(members.member_remove(pb::MemberRemoveRequest { id: 404 }))),
         (
             "member update",
             ask!(members.member_update(pb::MemberUpdateRequest {
@@ -237,71 +161,37 @@ async fn ask_everything(client: &Client) -> BTreeMap<&'static str, String> {
                 peer_ur_ls: vec!["http://127.0.0.1:1".into()]
             })),
         ),
-        (
-            "member promote",
-            ask!(members.member_promote(pb::MemberPromoteRequest { id: 404 })),
-        ),
-        (
-            "status",
-            ask!(maintenance.status(pb::StatusRequest::default())),
-        ),
+        ("member promote", ask!(members.member_promote(pb::MemberPromoteRequest { id: 404 }))),
+        ("status", ask!(maintenance.status(pb::StatusRequest::default()))),
         ("hash", ask!(maintenance.hash(pb::HashRequest {}))),
-        (
-            "hash of keys",
-            ask!(maintenance.hash_kv(pb::HashKvRequest { revision: 0 })),
-        ),
-        (
-            "defragment",
-            ask!(maintenance.defragment(pb::DefragmentRequest::default())),
-        ),
+        ("hash of keys", ask!(maintenance.hash_kv(pb::HashKvRequest { revision: 0 }))),
+        ("defragment", ask!(maintenance.defragment(pb::DefragmentRequest::default()))),
         (
             "move leader",
-            ask!(maintenance.move_leader(pb::MoveLeaderRequest {
-                target_id: 404,
-                ..Default::default()
-            })),
+            ask!(
+                maintenance
+                    .move_leader(pb::MoveLeaderRequest { target_id: 404, ..Default::default() })
+            ),
         ),
         (
             "downgrade check",
-            ask!(maintenance.downgrade(pb::DowngradeRequest {
-                action: 0,
-                version: "3.6.0".into()
-            })),
+            ask!(
+                maintenance.downgrade(pb::DowngradeRequest { action: 0, version: "3.6.0".into() })
+            ),
         ),
         (
             "downgrade",
-            ask!(maintenance.downgrade(pb::DowngradeRequest {
-                action: 1,
-                version: "3.6.0".into()
-            })),
+            ask!(
+                maintenance.downgrade(pb::DowngradeRequest { action: 1, version: "3.6.0".into() })
+            ),
         ),
         (
             "downgrade end",
-            ask!(maintenance.downgrade(pb::DowngradeRequest {
-                action: 2,
-                version: String::new()
-            })),
+            ask!(maintenance.downgrade(pb::DowngradeRequest { action: 2, version: String::new() })),
         ),
-        (
-            "lock",
-            ask!(locks.lock(LockRequest {
-                name: "l".into(),
-                lease: 0
-            })),
-        ),
-        (
-            "lock under a lease",
-            ask!(locks.lock(LockRequest {
-                name: "l".into(),
-                lease: 404
-            })),
-        ),
-        (
-            "unlock",
-            ask!(locks.unlock(UnlockRequest {
-                key: "l/194".into()
-            })),
-        ),
+        ("lock", ask!(locks.lock(LockRequest { name: "l".into(), lease: 0 }))),
+        ("lock under a lease", ask!(locks.lock(LockRequest { name: "l".into(), lease: 404 }))),
+        ("unlock", ask!(locks.unlock(UnlockRequest { key: "l/194".into() }))),
         (
             "campaign",
             ask!(elections.campaign(CampaignRequest {
@@ -320,22 +210,13 @@ async fn ask_everything(client: &Client) -> BTreeMap<&'static str, String> {
         ),
         (
             "proclaim",
-            ask!(elections.proclaim(ProclaimRequest {
-                leader: leader_key(),
-                value: "v".into()
-            })),
+            ask!(elections.proclaim(ProclaimRequest { leader: leader_key(), value: "v".into() })),
         ),
         (
             "proclaim without a leader key",
-            ask!(elections.proclaim(ProclaimRequest {
-                leader: None,
-                value: "v".into()
-            })),
+            ask!(elections.proclaim(ProclaimRequest { leader: None, value: "v".into() })),
         ),
-        (
-            "leader",
-            ask!(elections.leader(LeaderRequest { name: "e".into() })),
-        ),
+        ("leader", ask!(elections.leader(LeaderRequest { name: "e".into() }))),
         ("observe", {
             let mut elections = elections.clone();
             async move {
@@ -345,12 +226,7 @@ async fn ask_everything(client: &Client) -> BTreeMap<&'static str, String> {
             }
             .boxed()
         }),
-        (
-            "resign",
-            ask!(elections.resign(ResignRequest {
-                leader: leader_key()
-            })),
-        ),
+        ("resign", ask!(elections.resign(ResignRequest { leader: leader_key() }))),
         ("leader for those who demand one", {
             let mut elections = elections.clone();
             async move {
@@ -371,11 +247,8 @@ async fn ask_everything(client: &Client) -> BTreeMap<&'static str, String> {
         ("read for those who demand a leader", {
             let mut kv = kv.clone();
             async move {
-                let request = pb::RangeRequest {
-                    key: "a".into(),
-                    serializable: true,
-                    ..Default::default()
-                };
+                let request =
+                    pb::RangeRequest { key: "a".into(), serializable: true, ..Default::default() };
                 kv.range(demanding(request)).await.map(|_| ())
             }
             .boxed()
@@ -442,10 +315,7 @@ async fn ask_gateway(address: &str) -> Vec<String> {
         ),
     ]
     .map(|(path, body)| async move {
-        let answer = HttpRequest::new("POST", path)
-            .body(body)
-            .send(address)
-            .await;
+        let answer = HttpRequest::new("POST", path).body(body).send(address).await;
         let text = answer.text();
         // Fields of JSON come in any order; a stream without answers has none.
         let body = serde_json::from_str(&text).unwrap_or(serde_json::Value::String(text));
@@ -458,9 +328,7 @@ async fn ask_gateway(address: &str) -> Vec<String> {
 async fn counter(address: &str, name: &str) -> f64 {
     let answer = HttpRequest::new("GET", "/metrics").send(address).await;
     let text = answer.text();
-    let value = text
-        .lines()
-        .find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
+    let value = text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
     value.unwrap_or_else(|| panic!("no {name} in {text}"))
 }
 
@@ -488,9 +356,7 @@ async fn a_member_without_a_leader_refuses_as_etcd() {
             (answers, failed_proposals, gateway, failed, slow)
         }))
         .await;
-        let [etcd, ours] = &found[..] else {
-            panic!("two programs")
-        };
+        let [etcd, ours] = &found[..] else { panic!("two programs") };
         assert_eq!(ours, etcd, "(left: ours, right: etcd)");
         assert!(etcd.4, "reads without an answer are slow ones");
     })

@@ -14,9 +14,7 @@ const LEASE: i64 = 0x7fff_0000_0000_0007;
 type Ask = fn(usize) -> pb::TxnRequest;
 
 fn put(request: pb::PutRequest) -> pb::RequestOp {
-    pb::RequestOp {
-        request: Some(pb::request_op::Request::RequestPut(request)),
-    }
+    pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(request)) }
 }
 
 /// Transactions of one put are sent as puts.
@@ -53,20 +51,14 @@ const FORMS: &[(&str, Ask)] = &[
                 lease: LEASE,
                 ..Default::default()
             }),
-            put(pb::PutRequest {
-                key: "b".into(),
-                ..Default::default()
-            }),
+            put(pb::PutRequest { key: "b".into(), ..Default::default() }),
         ],
         ..Default::default()
     }),
 ];
 
 fn single(request: pb::PutRequest) -> pb::TxnRequest {
-    pb::TxnRequest {
-        success: vec![put(request)],
-        ..Default::default()
-    }
+    pb::TxnRequest { success: vec![put(request)], ..Default::default() }
 }
 
 async fn ask(client: &Client, mut request: pb::TxnRequest) -> Result<(), Status> {
@@ -107,10 +99,7 @@ async fn the_largest_requests_are_as_large_as_etcds() {
         let mut found = Vec::new();
         for member in &stores.members {
             let client = member.client();
-            let grant = pb::LeaseGrantRequest {
-                id: LEASE,
-                ttl: 1000,
-            };
+            let grant = pb::LeaseGrantRequest { id: LEASE, ttl: 1000 };
             client.lease.clone().lease_grant(grant).await.unwrap();
             // Each request of etcd has a number that begins with two bytes of the member's own: one byte more
             // or less, as the member's id will have it.

@@ -127,10 +127,7 @@ async fn an_etcd_that_was_restored_is_not_taken_for_the_one_that_was_copied() {
         assert!(taken.status.success(), "{taken:?}");
         let client = asleep.members[0].client();
         client.put("after", "value").await.unwrap();
-        assert_eq!(
-            http::get(&asleep.members[0].address(), "/readyz").status,
-            200
-        );
+        assert_eq!(http::get(&asleep.members[0].address(), "/readyz").status, 200);
     })
     .await;
 }
@@ -146,25 +143,14 @@ async fn a_leader_that_does_not_reach_etcd_hands_over() {
         }
         let lost = (cluster.leader().await + 1) % 3;
         let member = &mut cluster.members[lost];
-        member.add_flag(&format!(
-            "--follow-endpoints=http://127.0.0.1:{}",
-            free_port()
-        ));
+        member.add_flag(&format!("--follow-endpoints=http://127.0.0.1:{}", free_port()));
         member.terminate().await;
         member.restart().await;
         let status = cluster.members[lost].client().status().await.unwrap();
         let lost_id = status.header.unwrap().member_id;
         let leader = cluster.members[cluster.leader().await].client();
-        let request = pb::MoveLeaderRequest {
-            target_id: lost_id,
-            ..Default::default()
-        };
-        leader
-            .maintenance
-            .clone()
-            .move_leader(request)
-            .await
-            .unwrap();
+        let request = pb::MoveLeaderRequest { target_id: lost_id, ..Default::default() };
+        leader.maintenance.clone().move_leader(request).await.unwrap();
 
         let client = cluster.members[(lost + 1) % 3].client();
         for number in 0..50 {
@@ -258,11 +244,7 @@ async fn an_address_of_etcd_is_served_although_another_machine_is_lost() {
             let urls: Vec<_> = urls.iter().map(|url| url.as_str()).collect();
             format!("--listen-client-urls={}", urls.join(","))
         };
-        let source = of_etcd
-            .clone()
-            .flag(listens(&[&own, &second]))
-            .start()
-            .await;
+        let source = of_etcd.clone().flag(listens(&[&own, &second])).start().await;
         let builder = MemberBuilder::new(Program::MetaStore);
         let urls = format!("http://{}", builder.client_address());
         let builder = builder
@@ -270,25 +252,15 @@ async fn an_address_of_etcd_is_served_although_another_machine_is_lost() {
             .flag(listens(&[&urls, &served]));
         let mut member = builder.start().await;
         let client = Client::new(&served);
-        let is_served = || async {
-            client
-                .status()
-                .await
-                .map(drop)
-                .map_err(|status| status.to_string())
-        };
+        let is_served =
+            || async { client.status().await.map(drop).map_err(|status| status.to_string()) };
         eventually("the address is taken", FOLLOW_LIMIT, is_served).await;
         // Now one address on this machine is lost, too. A restart needs none.
         drop(source);
         let _source = of_etcd.start().await;
         member.terminate().await;
         member.restart().await;
-        eventually(
-            "the address is served again",
-            Duration::from_secs(3),
-            is_served,
-        )
-        .await;
+        eventually("the address is served again", Duration::from_secs(3), is_served).await;
     })
     .await;
 }
@@ -466,10 +438,7 @@ async fn a_copy_of_users_that_breaks_off_leaves_nothing_on_the_disk() {
             if user == "bob:bean" {
                 member.kill();
             }
-            relay.set(Link {
-                refuses: true,
-                ..Link::default()
-            });
+            relay.set(Link { refuses: true, ..Link::default() });
             if user == "bob:bean" {
                 member.restart().await;
             }
@@ -514,17 +483,11 @@ async fn a_copy_above_its_quota_does_not_take_over() {
         let cluster = Cluster::start_with(Program::MetaStore, 1, &flags).await;
         let client = cluster.members[0].client();
         for number in 0..3 {
-            client
-                .put(format!("large{number}"), vec![b'x'; 500_000])
-                .await
-                .unwrap();
+            client.put(format!("large{number}"), vec![b'x'; 500_000]).await.unwrap();
         }
         let refused = metastorectl(&cluster, &["takeover", "--dry-run"]);
         let text = String::from_utf8_lossy(&refused.stderr).into_owned();
-        assert!(
-            !refused.status.success() && text.contains("--quota-backend-bytes"),
-            "{text}"
-        );
+        assert!(!refused.status.success() && text.contains("--quota-backend-bytes"), "{text}");
     })
     .await;
 }
@@ -568,10 +531,7 @@ async fn a_takeover_that_is_asked_for_twice_says_what_is() {
         let cluster = follower_of(&source).await;
         let client = cluster.members[0].client();
         for number in 0..60 {
-            client
-                .put(format!("large{number}"), vec![b'x'; 1_000_000])
-                .await
-                .unwrap();
+            client.put(format!("large{number}"), vec![b'x'; 1_000_000]).await.unwrap();
         }
         let endpoint = cluster.members[0].endpoint();
         let takeovers: Vec<_> = (0..3)
@@ -582,10 +542,8 @@ async fn a_takeover_that_is_asked_for_twice_says_what_is() {
                 })
             })
             .collect();
-        let outputs: Vec<_> = takeovers
-            .into_iter()
-            .map(|takeover| takeover.join().unwrap())
-            .collect();
+        let outputs: Vec<_> =
+            takeovers.into_iter().map(|takeover| takeover.join().unwrap()).collect();
         let succeeded = outputs.iter().filter(|output| output.status.success());
         assert_eq!(succeeded.count(), 1, "{outputs:?}");
         for output in &outputs {

@@ -43,10 +43,7 @@ const CALLS: &[(&str, &str)] = &[
     ("kv/put", r#"{"key":"YjE=","value":"dg==","prev_kv":true}"#),
     ("kv/deleterange", r#"{"key":"dzE="}"#),
     ("kv/deleterange", r#"{"key":"c2VjcmV0"}"#),
-    (
-        "kv/txn",
-        r#"{"compare":[{"key":"c2VjcmV0","target":"VERSION","version":"0"}]}"#,
-    ),
+    ("kv/txn", r#"{"compare":[{"key":"c2VjcmV0","target":"VERSION","version":"0"}]}"#),
     (
         "kv/txn",
         r#"{"success":[{"request_range":{"key":"cjE="}}],"failure":[{"request_put":{"key":"YjI=","value":"dg=="}}]}"#,
@@ -61,17 +58,11 @@ const CALLS: &[(&str, &str)] = &[
     ("cluster/member/list", "{}"),
     ("cluster/member/add", r#"{"peerURLs":["nonsense"]}"#),
     ("cluster/member/remove", r#"{"ID":"1"}"#),
-    (
-        "cluster/member/update",
-        r#"{"ID":"1","peerURLs":["http://127.0.0.1:1"]}"#,
-    ),
+    ("cluster/member/update", r#"{"ID":"1","peerURLs":["http://127.0.0.1:1"]}"#),
     ("cluster/member/promote", r#"{"ID":"1"}"#),
     ("maintenance/status", "{}"),
     ("maintenance/alarm", "{}"),
-    (
-        "maintenance/alarm",
-        r#"{"action":"DEACTIVATE","alarm":"NOSPACE"}"#,
-    ),
+    ("maintenance/alarm", r#"{"action":"DEACTIVATE","alarm":"NOSPACE"}"#),
     ("maintenance/hash", "{}"),
     ("maintenance/hashkv", "{}"),
     ("maintenance/defragment", "{}"),
@@ -85,14 +76,8 @@ const CALLS: &[(&str, &str)] = &[
     ("auth/role/get", r#"{"role":"role"}"#),
     ("auth/role/list", "{}"),
     ("auth/user/delete", r#"{"name":"nobody"}"#),
-    (
-        "auth/authenticate",
-        r#"{"name":"alice","password":"wrong"}"#,
-    ),
-    (
-        "auth/authenticate",
-        r#"{"name":"nobody","password":"wrong"}"#,
-    ),
+    ("auth/authenticate", r#"{"name":"alice","password":"wrong"}"#),
+    ("auth/authenticate", r#"{"name":"nobody","password":"wrong"}"#),
     ("election/leader", r#"{"name":"Yg=="}"#),
     ("election/leader", r#"{"name":"c2VjcmV0"}"#),
     ("lock/lock", r#"{"name":"YmxvY2s=","lease":"255"}"#),
@@ -199,10 +184,7 @@ async fn tokens_count_in_the_gateway_as_in_etcd() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tokens_count_in_the_plain_http_api() {
     within(async {
-        let member = MemberBuilder::new(Program::MetaStore)
-            .flag("--bcrypt-cost=4")
-            .start()
-            .await;
+        let member = MemberBuilder::new(Program::MetaStore).flag("--bcrypt-cost=4").start().await;
         add_users(&member).await;
         let address = member.address();
         let alice = login(&member, "alice").await;
@@ -226,22 +208,13 @@ async fn tokens_count_in_the_plain_http_api() {
             ("DELETE", "/kv?prefix=s", [401, 401, 403, 403, 200]),
             ("GET", lease, [401, 401, 200, 200, 200]),
             ("GET", "/deletion.json?key=r1", [401, 401, 403, 200, 200]),
-            (
-                "GET",
-                "/deletion.json?key=secret",
-                [401, 401, 403, 403, 200],
-            ),
+            ("GET", "/deletion.json?key=secret", [401, 401, 403, 403, 200]),
             ("GET", "/openapi.json", [200, 200, 200, 200, 200]),
         ];
         let mut wrong = String::new();
         for (method, target, expected) in table {
-            let tokens = [
-                None,
-                Some("abcdefghijklmnop.1"),
-                Some(bob.as_str()),
-                Some(&alice),
-                Some(&root),
-            ];
+            let tokens =
+                [None, Some("abcdefghijklmnop.1"), Some(bob.as_str()), Some(&alice), Some(&root)];
             for (position, token) in tokens.into_iter().enumerate() {
                 let request = HttpRequest::new(method, target);
                 let request = match *method {

@@ -55,39 +55,23 @@ impl Session {
 
     async fn grant(&self, id: i64) -> i64 {
         let request = pb::LeaseGrantRequest { ttl: 60, id };
-        let granted = self
-            .client
-            .lease
-            .clone()
-            .lease_grant(request)
-            .await
-            .unwrap();
+        let granted = self.client.lease.clone().lease_grant(request).await.unwrap();
         granted.into_inner().id
     }
 
     async fn revoke(&self, id: i64) {
         let request = pb::LeaseRevokeRequest { id };
-        self.client
-            .lease
-            .clone()
-            .lease_revoke(request)
-            .await
-            .unwrap();
+        self.client.lease.clone().lease_revoke(request).await.unwrap();
     }
 
     async fn lock(&self, name: &[u8], lease: i64) -> Result<(String, i64), Status> {
-        let request = LockRequest {
-            name: name.to_vec().into(),
-            lease,
-        };
+        let request = LockRequest { name: name.to_vec().into(), lease };
         let locked = self.lock.clone().lock(request).await?.into_inner();
         Ok((text(&locked.key), revision(locked.header)))
     }
 
     async fn unlock(&self, key: &[u8]) -> Result<i64, Status> {
-        let request = UnlockRequest {
-            key: key.to_vec().into(),
-        };
+        let request = UnlockRequest { key: key.to_vec().into() };
         let unlocked = self.lock.clone().unlock(request).await?.into_inner();
         Ok(revision(unlocked.header))
     }
@@ -102,15 +86,8 @@ impl Session {
                 ..Default::default()
             };
             let found = self.client.kv.clone().range(request).await;
-            let count = found
-                .map_err(|status| status.to_string())?
-                .into_inner()
-                .count;
-            if count == wanted {
-                Ok(())
-            } else {
-                Err(format!("{count} waiters"))
-            }
+            let count = found.map_err(|status| status.to_string())?.into_inner().count;
+            if count == wanted { Ok(()) } else { Err(format!("{count} waiters")) }
         })
         .await;
     }
@@ -130,19 +107,14 @@ impl Session {
         lease: i64,
         value: &str,
     ) -> Result<(LeaderKey, i64), Status> {
-        let request = CampaignRequest {
-            name: name.to_owned().into(),
-            lease,
-            value: value.to_owned().into(),
-        };
+        let request =
+            CampaignRequest { name: name.to_owned().into(), lease, value: value.to_owned().into() };
         let won = self.election.clone().campaign(request).await?.into_inner();
         Ok((won.leader.expect("a leader key"), revision(won.header)))
     }
 
     async fn leader(&self, name: &str) -> String {
-        let request = LeaderRequest {
-            name: name.to_owned().into(),
-        };
+        let request = LeaderRequest { name: name.to_owned().into() };
         match self.election.clone().leader(request).await {
             Ok(found) => {
                 let found = found.into_inner();
@@ -154,10 +126,7 @@ impl Session {
     }
 
     async fn proclaim(&self, leader: Option<LeaderKey>, value: &str) -> String {
-        let request = ProclaimRequest {
-            leader,
-            value: value.to_owned().into(),
-        };
+        let request = ProclaimRequest { leader, value: value.to_owned().into() };
         match self.election.clone().proclaim(request).await {
             Ok(done) => format!("at {}", revision(done.into_inner().header)),
             Err(status) => said(&status),
@@ -276,9 +245,7 @@ async fn election_transcript(member: &Member) -> Vec<String> {
     for id in 1..=3 {
         session.grant(0x2000 + id).await;
     }
-    let request = LeaderRequest {
-        name: "seat".into(),
-    };
+    let request = LeaderRequest { name: "seat".into() };
     // Its headers come with the first leader.
     let observer = session.clone();
     let observed = tokio::spawn(async move { observer.election.clone().observe(request).await });
@@ -315,10 +282,7 @@ async fn election_transcript(member: &Member) -> Vec<String> {
     lines.push(session.resign(Some(first)).await);
     lines.push(session.proclaim(None, "x").await);
     lines.push(session.resign(None).await);
-    let anonymous = LeaderKey {
-        lease: 0x2002,
-        ..Default::default()
-    };
+    let anonymous = LeaderKey { lease: 0x2002, ..Default::default() };
     lines.push(session.proclaim(Some(anonymous.clone()), "x").await);
     lines.push(session.resign(Some(anonymous)).await);
 
@@ -363,9 +327,7 @@ async fn the_go_package_and_the_services_contend_for_the_same_names() {
         session.waiters("name", 2).await;
         session.unlock(key.as_bytes()).await.unwrap();
         let mut owned = String::new();
-        BufReader::new(etcdctl.stdout.take().unwrap())
-            .read_line(&mut owned)
-            .unwrap();
+        BufReader::new(etcdctl.stdout.take().unwrap()).read_line(&mut owned).unwrap();
         assert!(owned.starts_with("name/"), "{owned}");
         let ours = session.lock_in_background(b"name", 0);
         session.waiters("name", 2).await;

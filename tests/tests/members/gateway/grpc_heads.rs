@@ -11,9 +11,7 @@ const MESSAGE: &[u8] = &[0, 0, 0, 0, 3, 0x0a, 1, b'a'];
 
 /// Sends one request on a connection of its own; shows HTTP status, gRPC status and gRPC message.
 async fn ask(member: &Member, method: &str, timeout: Option<&str>) -> String {
-    let stream = tokio::net::TcpStream::connect(member.address())
-        .await
-        .unwrap();
+    let stream = tokio::net::TcpStream::connect(member.address()).await.unwrap();
     let (mut client, connection) = h2::client::handshake(stream).await.unwrap();
     let connection = tokio::spawn(connection);
     let mut request = Request::builder()
@@ -24,9 +22,7 @@ async fn ask(member: &Member, method: &str, timeout: Option<&str>) -> String {
     if let Some(timeout) = timeout {
         request = request.header("grpc-timeout", timeout);
     }
-    let (answer, mut body) = client
-        .send_request(request.body(()).unwrap(), false)
-        .unwrap();
+    let (answer, mut body) = client.send_request(request.body(()).unwrap(), false).unwrap();
     // A refused request may be reset before its body is sent.
     let _ = body.send_data(Bytes::from_static(MESSAGE), true);
     let (head, mut body) = answer.await.unwrap().into_parts();
@@ -39,10 +35,7 @@ async fn ask(member: &Member, method: &str, timeout: Option<&str>) -> String {
         bytes += data.len();
     }
     let trailers = body.trailers().await.ok().flatten().unwrap_or_default();
-    shown.push_str(&format!(
-        " {} answered",
-        if bytes > 0 { "is" } else { "not" }
-    ));
+    shown.push_str(&format!(" {} answered", if bytes > 0 { "is" } else { "not" }));
     for headers in [&head.headers, &trailers] {
         shown.push_str(&grpc_fields(headers));
     }

@@ -78,19 +78,13 @@ async fn a_member_without_a_leader_is_alive_and_not_ready() {
         })
         .await;
         let answer = HttpRequest::new("GET", "/health").send(&address).await;
-        assert_eq!(
-            answer.text(),
-            "{\"health\":\"false\",\"reason\":\"RAFT NO LEADER\"}\n"
-        );
+        assert_eq!(answer.text(), "{\"health\":\"false\",\"reason\":\"RAFT NO LEADER\"}\n");
         for path in ["/health?serializable=true", "/livez"] {
             let answer = HttpRequest::new("GET", path).send(&address).await;
             assert_eq!(answer.status, 200, "{path}: {}", answer.text());
         }
         let path = "/readyz?exclude=linearizable_read";
-        assert_eq!(
-            HttpRequest::new("GET", path).send(&address).await.status,
-            200
-        );
+        assert_eq!(HttpRequest::new("GET", path).send(&address).await.status, 200);
         let answer = HttpRequest::new("GET", "/readyz").send(&address).await;
         assert_eq!(answer.status, 503);
         let text = answer.text();

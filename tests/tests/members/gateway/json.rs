@@ -40,12 +40,8 @@ const OWN_FIELDS: [&str; 14] = [
 const NOT_YET: [&str; 2] = ["is not implemented by MetaStore yet", "unknown service"];
 
 /// How errors about JSON that cannot be read begin, in etcd and in MetaStore.
-const ABOUT_JSON: [&str; 4] = [
-    "proto:",
-    "invalid character ",
-    "unexpected EOF",
-    "malformed JSON: ",
-];
+const ABOUT_JSON: [&str; 4] =
+    ["proto:", "invalid character ", "unexpected EOF", "malformed JSON: "];
 
 /// Replaces what an error says about JSON that cannot be read: each library has words of its own.
 fn without_words_about_json(text: String) -> String {
@@ -122,10 +118,7 @@ pub struct Store {
 
 impl Store {
     pub fn new(member: &Member) -> Self {
-        Self {
-            address: member.address(),
-            peer_url: member.builder().peer_url(),
-        }
+        Self { address: member.address(), peer_url: member.builder().peer_url() }
     }
 
     /// Status and first line of an answer that does not end.
@@ -316,10 +309,8 @@ const UNARY: &[(&str, &str)] = &[
 async fn every_route_answers_as_etcd() {
     within(async {
         let [etcd, ours] = both(&[]).await;
-        let requests: Vec<_> = UNARY
-            .iter()
-            .map(|(path, body)| post(&format!("/v3/{path}"), body))
-            .collect();
+        let requests: Vec<_> =
+            UNARY.iter().map(|(path, body)| post(&format!("/v3/{path}"), body)).collect();
         compare(&etcd, &ours, &requests).await;
     })
     .await;
@@ -389,11 +380,7 @@ async fn stream_lines(
 ) -> Vec<String> {
     let address = member.address();
     let mut stream = request.open(&address).await;
-    let mut said = vec![format!(
-        "{} {:?}",
-        stream.status,
-        stream.header("content-type")
-    )];
+    let mut said = vec![format!("{} {:?}", stream.status, stream.header("content-type"))];
     meanwhile().await;
     for _ in 0..lines {
         let line = stream.line().await.unwrap_or_else(|| "END".into());
@@ -411,36 +398,25 @@ async fn stream_transcript(member: &Member) -> Vec<String> {
         client.put("a", "<2>").await.unwrap();
         client.put("b", "").await.unwrap();
         let body = r#"{"key":"YQ==","range_end":"Yw=="}"#;
-        post("/v3/kv/deleterange", body)
-            .send(&member.address())
-            .await;
+        post("/v3/kv/deleterange", body).send(&member.address()).await;
     };
     said.extend(stream_lines(member, post("/v3/watch", create), 5, changes).await);
     // From the past, with enumerations by name.
     let past = r#"{"createRequest":{"key":"YQ==","startRevision":"2","filters":["NODELETE"],"watch_id":"7","progress_notify":true}}"#;
     said.extend(stream_lines(member, post("/v3/watch", past), 2, async || {}).await);
     // Two watches in one body.
-    let two = format!(
-        "{create}\n{}",
-        r#"{"create_request":{"key":"eA==","watch_id":5}}"#
-    );
+    let two = format!("{create}\n{}", r#"{"create_request":{"key":"eA==","watch_id":5}}"#);
     said.extend(stream_lines(member, post("/v3/watch", &two), 2, async || {}).await);
     let refused = r#"{"create_request":{"key":"Yg==","range_end":"YQ=="}}"#;
     said.extend(stream_lines(member, post("/v3/watch", refused), 1, async || {}).await);
     let compacted = r#"{"create_request":{"key":"YQ==","start_revision":1}}"#;
-    post("/v3/kv/compaction", r#"{"revision":4}"#)
-        .send(&member.address())
-        .await;
+    post("/v3/kv/compaction", r#"{"revision":4}"#).send(&member.address()).await;
     said.extend(stream_lines(member, post("/v3/watch", compacted), 2, async || {}).await);
     // The leader of the election.
     let seat = r#"{"name":"c2VhdA=="}"#;
-    post("/v3/lease/grant", r#"{"TTL":60,"ID":255}"#)
-        .send(&member.address())
-        .await;
+    post("/v3/lease/grant", r#"{"TTL":60,"ID":255}"#).send(&member.address()).await;
     let campaign = r#"{"name":"c2VhdA==","lease":"255","value":"PDE+"}"#;
-    post("/v3/election/campaign", campaign)
-        .send(&member.address())
-        .await;
+    post("/v3/election/campaign", campaign).send(&member.address()).await;
     said.extend(stream_lines(member, post("/v3/election/observe", seat), 1, async || {}).await);
     // A stream that fails before its first answer.
     let no_token = post("/v3/election/observe", "{\"name\":1}");
@@ -453,10 +429,7 @@ async fn stream_transcript(member: &Member) -> Vec<String> {
 async fn streams_answer_as_etcd() {
     within(async {
         let [etcd, ours] = both(&[]).await;
-        assert_equal_transcripts(
-            &stream_transcript(&etcd).await,
-            &stream_transcript(&ours).await,
-        );
+        assert_equal_transcripts(&stream_transcript(&etcd).await, &stream_transcript(&ours).await);
     })
     .await;
 }
@@ -479,9 +452,7 @@ async fn a_watch_that_cannot_be_read_is_refused() {
 async fn a_body_that_is_too_large_is_refused_and_harms_nobody() {
     within(async {
         let ours = Member::start(Program::MetaStore).await;
-        let huge = post("/v3/kv/put", &"x".repeat(100 << 20))
-            .send(&ours.address())
-            .await;
+        let huge = post("/v3/kv/put", &"x".repeat(100 << 20)).send(&ours.address()).await;
         assert_eq!(huge.status, 429, "{}", huge.text());
         assert!(huge.text().contains("larger than max"), "{}", huge.text());
         // Larger than a message, in JSON that is read.
@@ -492,18 +463,12 @@ async fn a_body_that_is_too_large_is_refused_and_harms_nobody() {
         let deep = format!("{}{}", "[".repeat(200_000), "]".repeat(200_000));
         let deep = post("/v3/kv/put", &deep).send(&ours.address()).await;
         assert_eq!(deep.status, 400, "{}", deep.text());
-        let nested = format!(
-            "{}{}",
-            r#"{"success":[{"request_txn":"#.repeat(3000),
-            "{}}]}".repeat(3000)
-        );
+        let nested =
+            format!("{}{}", r#"{"success":[{"request_txn":"#.repeat(3000), "{}}]}".repeat(3000));
         let nested = post("/v3/kv/txn", &nested).send(&ours.address()).await;
         assert_eq!(nested.status, 400, "{}", nested.text());
         let put = r#"{"key":"YQ==","value":"Yg=="}"#;
-        assert_eq!(
-            post("/v3/kv/put", put).send(&ours.address()).await.status,
-            200
-        );
+        assert_eq!(post("/v3/kv/put", put).send(&ours.address()).await.status, 200);
     })
     .await;
 }
@@ -531,13 +496,7 @@ async fn origins_and_hosts_are_checked_as_in_etcd() {
                 }
             }
         }
-        for host in [
-            "good.example",
-            "good.example:2379",
-            "evil.example:1",
-            "[::1]:1",
-            "",
-        ] {
+        for host in ["good.example", "good.example:2379", "evil.example:1", "[::1]:1", ""] {
             requests.push(HttpRequest::new("GET", "/version").header("Host", host));
             requests.push(HttpRequest::new("OPTIONS", "/v3/kv/put").header("Host", host));
         }
@@ -568,9 +527,7 @@ pub async fn versions_are_decided(members: [&Member; 2]) {
     for member in members {
         let limit = Duration::from_secs(20);
         eventually("the versions are decided", limit, || async {
-            let answer = HttpRequest::new("GET", "/version")
-                .send(&member.address())
-                .await;
+            let answer = HttpRequest::new("GET", "/version").send(&member.address()).await;
             match shown(&answer, &member.address()) {
                 text if text.contains(r#""storage":"3.7.0""#) => Ok(()),
                 text => Err(text),

@@ -51,11 +51,7 @@ impl Proxy {
             .stdin(Stdio::null())
             .spawn()
             .unwrap();
-        let proxy = Self {
-            process,
-            address,
-            _folder: folder,
-        };
+        let proxy = Self { process, address, _folder: folder };
         eventually("nginx listens", TEST_LIMIT, || async {
             let stream = tokio::net::TcpStream::connect(&proxy.address).await;
             stream.map(drop).map_err(|error| error.to_string())
@@ -106,9 +102,7 @@ async fn large_server_sent_events_come_whole_through_nginx() {
         for size in VALUE_SIZES {
             member.client().put("a", vec![b'x'; size]).await.unwrap();
             let event = tokio::time::timeout(EVENT_LIMIT, next_event(&mut events));
-            let event = event
-                .await
-                .expect("the whole event, and not with the next one");
+            let event = event.await.expect("the whole event, and not with the next one");
             assert_eq!(event[0], "event: put", "{size}");
             assert!(event[2].len() > size, "{size}");
         }

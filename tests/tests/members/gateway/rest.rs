@@ -14,9 +14,7 @@ struct Api {
 
 impl Api {
     async fn start() -> Self {
-        Self {
-            member: Member::start(Program::MetaStore).await,
-        }
+        Self { member: Member::start(Program::MetaStore).await }
     }
 
     async fn send(&self, request: HttpRequest) -> HttpAnswer {
@@ -29,17 +27,16 @@ impl Api {
 
     async fn put(&self, path: &str, body: &[u8], headers: &[(&str, &str)]) -> HttpAnswer {
         let request = HttpRequest::new("PUT", path).body(body);
-        let request = headers.iter().fold(request, |request, (name, value)| {
-            request.header(name, value)
-        });
+        let request =
+            headers.iter().fold(request, |request, (name, value)| request.header(name, value));
         self.send(request).await
     }
 
     async fn delete(&self, path: &str, headers: &[(&str, &str)]) -> HttpAnswer {
-        let request = headers.iter().fold(
-            HttpRequest::new("DELETE", path),
-            |request, (name, value)| request.header(name, value),
-        );
+        let request =
+            headers.iter().fold(HttpRequest::new("DELETE", path), |request, (name, value)| {
+                request.header(name, value)
+            });
         self.send(request).await
     }
 }
@@ -50,10 +47,7 @@ fn tag(answer: &HttpAnswer) -> String {
 
 fn problem(answer: &HttpAnswer, status: u16) -> String {
     assert_eq!(answer.status, status, "{}", answer.text());
-    assert_eq!(
-        answer.header("content-type"),
-        Some("application/problem+json")
-    );
+    assert_eq!(answer.header("content-type"), Some("application/problem+json"));
     let problem = answer.json();
     assert_eq!(problem["status"], status);
     problem["detail"].as_str().unwrap().to_owned()
@@ -72,10 +66,7 @@ async fn a_key_is_a_resource_of_raw_bytes() {
         let found = api.get("/kv/a/b%20c%ff").await;
         assert_eq!((found.status, &found.body[..]), (200, &value[..]));
         assert_eq!(tag(&found), "\"2\"");
-        assert_eq!(
-            found.header("content-type"),
-            Some("application/octet-stream")
-        );
+        assert_eq!(found.header("content-type"), Some("application/octet-stream"));
         assert_eq!(found.header("metastore-version"), Some("1"));
         let changed = api.put("/kv/a/b%20c%ff", b"", &[]).await;
         assert_eq!((changed.status, tag(&changed)), (204, "\"3\"".into()));
@@ -88,10 +79,7 @@ async fn a_key_is_a_resource_of_raw_bytes() {
         let (pair, _) = api.member.client().get(&b"a/b c\xff"[..]).await.unwrap();
         assert_eq!(pair.unwrap().version, 2);
         let deleted = api.delete("/kv/a/b%20c%ff", &[]).await;
-        assert_eq!(
-            (deleted.status, deleted.header("metastore-revision")),
-            (204, Some("4"))
-        );
+        assert_eq!((deleted.status, deleted.header("metastore-revision")), (204, Some("4")));
         problem(&api.delete("/kv/a/b%20c%ff", &[]).await, 404);
     })
     .await;
@@ -109,34 +97,21 @@ async fn conditions_compare_revisions() {
         let refused = api.put("/kv/k", b"x", &[("If-None-Match", "*")]).await;
         problem(&refused, 412);
         assert_eq!(tag(&refused), tag(&created));
-        let changed = api
-            .put("/kv/k", b"2", &[("If-Match", &tag(&created))])
-            .await;
+        let changed = api.put("/kv/k", b"2", &[("If-Match", &tag(&created))]).await;
         assert_eq!(changed.status, 204, "{}", changed.text());
-        problem(
-            &api.put("/kv/k", b"x", &[("If-Match", &tag(&created))])
-                .await,
-            412,
-        );
+        problem(&api.put("/kv/k", b"x", &[("If-Match", &tag(&created))]).await, 412);
         // One of several.
         let several = format!("\"1\", {}", tag(&changed));
         let changed = api.put("/kv/k", b"3", &[("If-Match", &several)]).await;
         assert_eq!(changed.status, 204, "{}", changed.text());
-        problem(
-            &api.put("/kv/k", b"x", &[("If-None-Match", &tag(&changed))])
-                .await,
-            412,
-        );
+        problem(&api.put("/kv/k", b"x", &[("If-None-Match", &tag(&changed))]).await, 412);
         problem(&api.put("/kv/k", b"x", &[("If-Match", "2")]).await, 400);
         let known = HttpRequest::new("GET", "/kv/k").header("If-None-Match", &tag(&changed));
         let known = api.send(known).await;
         assert_eq!((known.status, known.body.len()), (304, 0));
         let refused = HttpRequest::new("GET", "/kv/k").header("If-Match", &tag(&created));
         problem(&api.send(refused).await, 412);
-        problem(
-            &api.delete("/kv/k", &[("If-Match", &tag(&created))]).await,
-            412,
-        );
+        problem(&api.delete("/kv/k", &[("If-Match", &tag(&created))]).await, 412);
         let deleted = api.delete("/kv/k", &[("If-Match", &tag(&changed))]).await;
         assert_eq!(deleted.status, 204, "{}", deleted.text());
         // "Only if it does not exist", as a tag.
@@ -157,51 +132,29 @@ async fn lists_come_in_pages_of_one_state() {
         let first = api.get("/kv?prefix=p/&limit=2").await;
         let page = first.json();
         assert_eq!(page["items"][1]["key"], "p/1");
-        assert_eq!(
-            (&page["remaining"], &page["revision"]),
-            (&3.into(), &7.into())
-        );
+        assert_eq!((&page["remaining"], &page["revision"]), (&3.into(), &7.into()));
         let next = page["next"].as_str().unwrap().to_owned();
-        assert_eq!(
-            first.header("link"),
-            Some(format!("<{next}>; rel=\"next\"").as_str())
-        );
+        assert_eq!(first.header("link"), Some(format!("<{next}>; rel=\"next\"").as_str()));
         // Later changes are not on the next pages.
         api.put("/kv/p/1x", b"", &[]).await;
         api.delete("/kv/p/4", &[]).await;
         let second = api.get(&next).await.json();
-        let keys: Vec<_> = second["items"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .map(|item| &item["key"])
-            .collect();
+        let keys: Vec<_> =
+            second["items"].as_array().unwrap().iter().map(|item| &item["key"]).collect();
         assert_eq!(keys, ["p/2", "p/3"]);
         let third = api.get(second["next"].as_str().unwrap()).await.json();
         assert_eq!(third["items"][0]["key"], "p/4");
         assert_eq!(third.get("next"), None);
         let values = api.get("/kv?prefix=p/0&values").await.json();
         assert_eq!(values["items"][0]["value"], "dg==");
-        assert_eq!(
-            api.get("/kv").await.json()["items"]
-                .as_array()
-                .unwrap()
-                .len(),
-            6
-        );
+        assert_eq!(api.get("/kv").await.json()["items"].as_array().unwrap().len(), 6);
         problem(&api.get("/kv?limit=0").await, 400);
         problem(&api.get("/kv?prefiks=p").await, 400);
         problem(&api.get("/kv?prefix=p&after=q").await, 400);
         problem(&api.delete("/kv", &[]).await, 400);
         let deleted = api.delete("/kv?prefix=p/", &[]).await.json();
         assert_eq!(deleted["deleted"], 5);
-        assert_eq!(
-            api.get("/kv").await.json()["items"]
-                .as_array()
-                .unwrap()
-                .len(),
-            1
-        );
+        assert_eq!(api.get("/kv").await.json()["items"].as_array().unwrap().len(), 1);
     })
     .await;
 }
@@ -279,23 +232,11 @@ async fn events_resume_after_the_last_one_seen() {
         assert_eq!(next_event(&mut stream).await[1], "id: 4");
         // Two deletions of one revision: the id comes with the last.
         let gone = next_event(&mut stream).await;
-        assert_eq!(
-            gone,
-            [
-                "event: delete",
-                "data: {\"key\":\"p/a\",\"mod_revision\":5}"
-            ]
-        );
-        assert_eq!(
-            next_event(&mut stream).await[..2],
-            ["event: delete", "id: 5"]
-        );
+        assert_eq!(gone, ["event: delete", "data: {\"key\":\"p/a\",\"mod_revision\":5}"]);
+        assert_eq!(next_event(&mut stream).await[..2], ["event: delete", "id: 5"]);
         drop(stream);
 
-        let mut again = follow("/kv?prefix=p/")
-            .header("Last-Event-ID", "2")
-            .open(&address)
-            .await;
+        let mut again = follow("/kv?prefix=p/").header("Last-Event-ID", "2").open(&address).await;
         assert_eq!(next_event(&mut again).await[..2], ["event: ready", "id: 2"]);
         assert_eq!(next_event(&mut again).await[1], "id: 4");
         let mut one = follow("/kv/other?since=0").open(&address).await;
@@ -305,11 +246,7 @@ async fn events_resume_after_the_last_one_seen() {
 
         let compact = HttpRequest::new("POST", "/v3/kv/compaction").body(r#"{"revision":"5"}"#);
         api.send(compact).await;
-        problem(
-            &api.send(follow("/kv?prefix=p/").header("Last-Event-ID", "2"))
-                .await,
-            410,
-        );
+        problem(&api.send(follow("/kv?prefix=p/").header("Last-Event-ID", "2")).await, 410);
         problem(&api.get("/kv/p/a?revision=2").await, 410);
     })
     .await;
@@ -340,12 +277,7 @@ async fn a_key_with_a_time_to_live_ends_by_itself() {
         let id = granted.json()["id"].as_str().unwrap().to_owned();
         let address = format!("/leases/{id}");
         assert_eq!(granted.header("location"), Some(address.as_str()));
-        assert_eq!(
-            api.put(&format!("/kv/a%20b?lease={id}"), b"", &[])
-                .await
-                .status,
-            201
-        );
+        assert_eq!(api.put(&format!("/kv/a%20b?lease={id}"), b"", &[]).await.status, 201);
         let lease = api.get(&address).await.json();
         assert_eq!(lease["granted_ttl"], 60);
         assert_eq!(lease["keys"][0], "a%20b");
@@ -360,10 +292,7 @@ async fn a_key_with_a_time_to_live_ends_by_itself() {
         // A write that is refused leaves no lease behind.
         let leases = HttpRequest::new("POST", "/v3/lease/leases").body("{}");
         let before = api.send(leases.clone()).await.json()["leases"].clone();
-        problem(
-            &api.put("/kv/k?ttl=60", b"", &[("If-Match", "*")]).await,
-            412,
-        );
+        problem(&api.put("/kv/k?ttl=60", b"", &[("If-Match", "*")]).await, 412);
         assert_eq!(api.send(leases).await.json()["leases"], before);
     })
     .await;
@@ -396,10 +325,7 @@ async fn bad_requests_are_told_what_is_wrong() {
         let flags = MemberBuilder::new(Program::MetaStore).flag("--enable-http-api=false");
         let without = flags.start().await;
         let request = HttpRequest::new("GET", "/kv/k");
-        assert_eq!(
-            request.send(&without.address()).await.text(),
-            "404 page not found\n"
-        );
+        assert_eq!(request.send(&without.address()).await.text(), "404 page not found\n");
     })
     .await;
 }
@@ -428,10 +354,8 @@ async fn the_examples_run_as_written() {
                 .env("METASTORE_URL", member.endpoint())
                 .env("ETCDCTL_ENDPOINTS", member.endpoint())
                 .env("PATH", &path);
-            let output = tokio::task::spawn_blocking(move || example.output())
-                .await
-                .unwrap()
-                .unwrap();
+            let output =
+                tokio::task::spawn_blocking(move || example.output()).await.unwrap().unwrap();
             assert!(
                 output.status.success(),
                 "{name}: {}\n{}",

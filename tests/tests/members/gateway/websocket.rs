@@ -24,11 +24,7 @@ async fn send(stream: &mut HttpStream, text: &str) {
     let mask = [1, 2, 3, 4];
     let mut frame = vec![0x81, 0x80 | length];
     frame.extend(mask);
-    frame.extend(
-        text.bytes()
-            .zip(mask.iter().cycle())
-            .map(|(byte, mask)| byte ^ mask),
-    );
+    frame.extend(text.bytes().zip(mask.iter().cycle()).map(|(byte, mask)| byte ^ mask));
     stream.reader.write_all(&frame).await.unwrap();
 }
 
@@ -49,29 +45,19 @@ async fn receive(stream: &mut HttpStream) -> Option<String> {
         stream.reader.read_exact(&mut text).await.ok()?;
         Some(String::from_utf8(text).unwrap())
     };
-    tokio::time::timeout(deadline(Duration::from_secs(20)), reading)
-        .await
-        .expect("a frame in time")
+    tokio::time::timeout(deadline(Duration::from_secs(20)), reading).await.expect("a frame in time")
 }
 
 async fn transcript(member: &Member) -> Vec<String> {
     let address = member.address();
     let mut said = Vec::new();
     let mut stream = handshake("/v3/watch").open(&address).await;
-    said.push(format!(
-        "{} {:?}",
-        stream.status,
-        stream.header("sec-websocket-accept")
-    ));
+    said.push(format!("{} {:?}", stream.status, stream.header("sec-websocket-accept")));
     send(&mut stream, r#"{"create_request":{"key":"YQ=="}}"#).await;
     said.extend(receive(&mut stream).await);
     member.client().put("a", "1").await.unwrap();
     said.extend(receive(&mut stream).await);
-    send(
-        &mut stream,
-        r#"{"create_request":{"key":"Yg==","watch_id":9}}"#,
-    )
-    .await;
+    send(&mut stream, r#"{"create_request":{"key":"Yg==","watch_id":9}}"#).await;
     said.extend(receive(&mut stream).await);
     send(&mut stream, r#"{"cancel_request":{"watch_id":9}}"#).await;
     said.extend(receive(&mut stream).await);
@@ -79,11 +65,7 @@ async fn transcript(member: &Member) -> Vec<String> {
 
     let token = handshake("/v3/lease/keepalive").header("Sec-WebSocket-Protocol", "Bearer, token");
     let mut stream = token.open(&address).await;
-    said.push(format!(
-        "{} {:?}",
-        stream.status,
-        stream.header("sec-websocket-protocol")
-    ));
+    said.push(format!("{} {:?}", stream.status, stream.header("sec-websocket-protocol")));
     send(&mut stream, r#"{"ID":"1"}"#).await;
     said.extend(receive(&mut stream).await);
     drop(stream);

@@ -98,16 +98,8 @@ async fn bytes_that_are_no_text_stay_as_they_are() {
     let lease = granted.split(' ').nth(1).unwrap();
     let put = [b"put l\xff x --lease=", lease.as_bytes()].concat();
     assert_eq!(run(&member, &put, b""), b"OK\n");
-    let shown = run(
-        &member,
-        format!("lease timetolive {lease} --keys").as_bytes(),
-        b"",
-    );
-    assert!(
-        shown.ends_with(b", attached keys([l\xff])\n"),
-        "{}",
-        shown.escape_ascii()
-    );
+    let shown = run(&member, format!("lease timetolive {lease} --keys").as_bytes(), b"");
+    assert!(shown.ends_with(b", attached keys([l\xff])\n"), "{}", shown.escape_ascii());
     let shown = run(&member, b"lock n\xff printenv ETCD_LOCK_KEY", b"");
     assert!(shown.starts_with(b"n\xff/"), "{}", shown.escape_ascii());
 

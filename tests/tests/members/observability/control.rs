@@ -82,20 +82,14 @@ const COMMANDS: &[(&str, &str)] = &[
     ("get p/ --prefix --stream -w json", ""),
     ("get", ""),
     ("get p/1 --nonsense", ""),
-    (
-        "txn",
-        "mod(\"p/1\") > \"0\"\n\nput p/1 \"over wrote\"\nget p/1\n\nput p/1 no\n\n",
-    ),
+    ("txn", "mod(\"p/1\") > \"0\"\n\nput p/1 \"over wrote\"\nget p/1\n\nput p/1 no\n\n"),
     (
         "txn -w json",
         "ver(\"p/2\") = \"9\"\nval(\"p/2\") != \"2\"\n\nput p/2 no\n\ndel p/2 --prev-kv\nget p/ --prefix\n\n",
     ),
     ("txn -w fields", "\nput p/4 4\nget p/4\ndel p/4\n\n\n"),
     ("txn -i", "create(\"none\") = \"0\"\n\nput p/5 5\n\n\n"),
-    (
-        "txn",
-        "ver(`p/4`) = `0`\n\nput p/4 {ff}\nget p/4\ndel p/4\n\n\n",
-    ),
+    ("txn", "ver(`p/4`) = `0`\n\nput p/4 {ff}\nget p/4\ndel p/4\n\n\n"),
     ("txn", "nonsense\n\n\n\n"),
     ("txn", "mod(\"a\") > \"x\"\n\n\n\n"),
     ("txn", "\nnonsense a\n\n\n"),
@@ -158,20 +152,11 @@ const COMMANDS: &[(&str, &str)] = &[
     ("member promote 1", ""),
     ("member update 1 --peer-urls=http://127.0.0.1:1", ""),
     ("member update {member} --peer-urls=http://127.0.0.1:1", ""),
-    (
-        "member update {member} --peer-urls=http://127.0.0.1:2 -w json",
-        "",
-    ),
-    (
-        "member update {member} --peer-urls=http://127.0.0.1:4 -w protobuf",
-        "",
-    ),
+    ("member update {member} --peer-urls=http://127.0.0.1:2 -w json", ""),
+    ("member update {member} --peer-urls=http://127.0.0.1:4 -w protobuf", ""),
     ("member list -w protobuf --hex", ""),
     ("member update {member}", ""),
-    (
-        "member add learning --learner --peer-urls=http://127.0.0.1:3",
-        "",
-    ),
+    ("member add learning --learner --peer-urls=http://127.0.0.1:3", ""),
     ("endpoint health", ""),
     ("endpoint health -w json", ""),
     ("endpoint health -w fields", ""),
@@ -212,10 +197,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("elect", ""),
     ("elect -l name proposal", ""),
     ("make-mirror", ""),
-    (
-        "make-mirror --no-dest-prefix --dest-prefix=x 127.0.0.1:1",
-        "",
-    ),
+    ("make-mirror --no-dest-prefix --dest-prefix=x 127.0.0.1:1", ""),
     ("check perf --load=nonsense", ""),
     ("watch", ""),
     ("watch foo --", ""),
@@ -228,10 +210,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("role grant-permission reader read foo", ""),
     ("role grant-permission reader readwrite bar baz", ""),
     ("role grant-permission reader write pre --prefix", ""),
-    (
-        "role grant-permission reader read from --from-key -w json",
-        "",
-    ),
+    ("role grant-permission reader read from --from-key -w json", ""),
     ("role grant-permission reader read {empty} --prefix", ""),
     ("role grant-permission reader nonsense foo", ""),
     ("role grant-permission reader read", ""),
@@ -331,10 +310,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("user grant-role messenger messages -w protobuf", ""),
     ("user get messenger -w protobuf", ""),
     ("user list -w protobuf", ""),
-    (
-        "user passwd messenger --interactive=false -w protobuf",
-        "x\n",
-    ),
+    ("user passwd messenger --interactive=false -w protobuf", "x\n"),
     ("user revoke-role messenger messages -w protobuf", ""),
     ("user delete messenger -w protobuf", ""),
     ("role revoke-permission messages a b -w protobuf", ""),
@@ -397,10 +373,7 @@ impl Control {
         {
             self.lease = id.to_owned();
         }
-        let code = output
-            .status
-            .code()
-            .map_or("signal".into(), |code| code.to_string());
+        let code = output.status.code().map_or("signal".into(), |code| code.to_string());
         let shown = match line.contains("-w protobuf") {
             true => self.message(line, &output.stdout, &folder),
             false => self.normalise(line, &stdout, &folder),
@@ -455,32 +428,22 @@ impl Control {
             .replace(&self.endpoint, "<endpoint>")
             .replace(folder, "<folder>");
         if lease != 0 {
-            text = text
-                .replace(&self.lease, "<lease>")
-                .replace(&lease.to_string(), "<lease>");
+            text = text.replace(&self.lease, "<lease>").replace(&lease.to_string(), "<lease>");
         }
         // Random ids, times and what depends on the length of an id or of a port.
-        let shapes_only = [
-            "lease grant 60",
-            "lock name echo",
-            "member add learning",
-            "member update",
-            "hashkv",
-        ];
+        let shapes_only =
+            ["lease grant 60", "lock name echo", "member add learning", "member update", "hashkv"];
         if shapes_only.iter().any(|shape| line.contains(shape)) {
             return text
                 .split_inclusive('\n')
                 .map(|part| shape(&in_order_of_names(part)))
                 .collect();
         }
-        let fleeting = [
-            "took", "Took", "dbSize", "DBSize", "peerURLs", "PeerURL", "-w table",
-        ];
+        let fleeting = ["took", "Took", "dbSize", "DBSize", "peerURLs", "PeerURL", "-w table"];
         text.split_inclusive('\n')
             .map(|part| {
-                let is_fleeting = fleeting
-                    .iter()
-                    .any(|word| part.contains(word) || line.contains(word));
+                let is_fleeting =
+                    fleeting.iter().any(|word| part.contains(word) || line.contains(word));
                 if is_fleeting
                     || line.starts_with("endpoint status")
                     || line.starts_with("member list")
@@ -507,9 +470,8 @@ fn hex(bytes: &[u8]) -> String {
 /// The members of a line `ETCD_INITIAL_CLUSTER="a=http://…,b=http://…"` by name: they come in the order
 /// of their ids, and the id of a new one depends on the time.
 fn in_order_of_names(line: &str) -> String {
-    let cluster = line
-        .strip_prefix("ETCD_INITIAL_CLUSTER=\"")
-        .and_then(|rest| rest.strip_suffix("\"\n"));
+    let cluster =
+        line.strip_prefix("ETCD_INITIAL_CLUSTER=\"").and_then(|rest| rest.strip_suffix("\"\n"));
     let Some(cluster) = cluster else {
         return line.to_owned();
     };
@@ -556,10 +518,7 @@ async fn metastorectl_shows_what_etcdctl_shows() {
     // Commands that etcdctl ends by a panic of its own or by texts of Go's parser are not compared;
     // these say something of the program itself.
     let own = BTreeMap::from([("version", "a third line"), ("unknown-command", "a hint")]);
-    let members = [
-        Member::start(Program::Etcd).await,
-        Member::start(Program::Etcd).await,
-    ];
+    let members = [Member::start(Program::Etcd).await, Member::start(Program::Etcd).await];
     let mut wanted = Control::new(tool("etcdctl"), &members[0]).await;
     let mut got = Control::new(metastorectl(), &members[1]).await;
     let mut report = String::new();
@@ -573,10 +532,7 @@ async fn metastorectl_shows_what_etcdctl_shows() {
                 .collect();
         }
         if wanted != got {
-            let _ = writeln!(
-                report,
-                "\n== {line}\netcdctl:      {wanted}\nmetastorectl: {got}"
-            );
+            let _ = writeln!(report, "\n== {line}\netcdctl:      {wanted}\nmetastorectl: {got}");
         }
     }
     assert!(report.is_empty(), "{report}");
@@ -589,55 +545,25 @@ const ENVIRONMENTS: &[(&[(&str, &str)], &str)] = &[
     (&[("ETCDCTL_ENDPOINTS", "127.0.0.1:1,{store}")], "get key"),
     (&[("ETCDCTL_ENDPOINTS", "\"{store}\"")], "get key"),
     (&[("ETCDCTL_ENDPOINTS", "HTTP://{store}/x")], "get key"),
-    (
-        &[("ETCDCTL_ENDPOINTS", "127.0.0.1:1")],
-        "--endpoints={store} get key",
-    ),
+    (&[("ETCDCTL_ENDPOINTS", "127.0.0.1:1")], "--endpoints={store} get key"),
     (&[("ETCDCTL_ENDPOINTS", "")], "--endpoints={store} get key"),
-    (
-        &[("ETCDCTL_ENDPOINTS", "127.0.0.1:1")],
-        "--endpoints={store} endpoint health",
-    ),
-    (
-        &[("ETCDCTL_WRITE_OUT", "json")],
-        "--endpoints={store} get key --write-out=fields",
-    ),
+    (&[("ETCDCTL_ENDPOINTS", "127.0.0.1:1")], "--endpoints={store} endpoint health"),
+    (&[("ETCDCTL_WRITE_OUT", "json")], "--endpoints={store} get key --write-out=fields"),
     (&[("ETCDCTL_WRITE_OUT", "json")], "version -w fields"),
-    (
-        &[("ETCDCTL_WRITE_OUT", "json")],
-        "--endpoints={store} get key",
-    ),
-    (
-        &[("ETCDCTL_WRITE_OUT", "nonsense")],
-        "--endpoints={store} get key",
-    ),
+    (&[("ETCDCTL_WRITE_OUT", "json")], "--endpoints={store} get key"),
+    (&[("ETCDCTL_WRITE_OUT", "nonsense")], "--endpoints={store} get key"),
     (&[("ETCDCTL_HEX", "true")], "--endpoints={store} get key"),
     (&[("ETCDCTL_API", "3")], "--endpoints={store} get key"),
     (&[("ETCDCTL_API", "2")], "--endpoints={store} get key"),
     (&[("ETCDCTL_NO_SUCH", "x")], "--endpoints={store} get key"),
     (&[("ETCDCTL_USER", "a:b")], "--endpoints={store} get key"),
-    (
-        &[("ETCDCTL_USER", "a"), ("ETCDCTL_PASSWORD", "b")],
-        "--endpoints={store} get key",
-    ),
+    (&[("ETCDCTL_USER", "a"), ("ETCDCTL_PASSWORD", "b")], "--endpoints={store} get key"),
     (&[("ETCDCTL_PASSWORD", "b")], "--endpoints={store} get key"),
-    (
-        &[("ETCDCTL_USER", "a:b")],
-        "--endpoints={store} --user=c:d get key",
-    ),
-    (
-        &[("ETCDCTL_COMMAND_TIMEOUT", "20s")],
-        "--endpoints={store} get key",
-    ),
+    (&[("ETCDCTL_USER", "a:b")], "--endpoints={store} --user=c:d get key"),
+    (&[("ETCDCTL_COMMAND_TIMEOUT", "20s")], "--endpoints={store} get key"),
     (&[("ETCDCTL_DEBUG", "false")], "--endpoints={store} get key"),
-    (
-        &[("ETCDCTL_CACERT", "/none")],
-        "--endpoints=https://{store} get key",
-    ),
-    (
-        &[("ETCDCTL_INSECURE_TRANSPORT", "true")],
-        "--endpoints={store} get key",
-    ),
+    (&[("ETCDCTL_CACERT", "/none")], "--endpoints=https://{store} get key"),
+    (&[("ETCDCTL_INSECURE_TRANSPORT", "true")], "--endpoints={store} get key"),
     (&[("ETCDCTL_PREFIX", "true")], "--endpoints={store} get ke"),
 ];
 
@@ -669,10 +595,7 @@ async fn variables_count_as_for_etcdctl() {
             format!("{:?} {shown}", output.status.code())
         });
         if wanted != got {
-            let _ = writeln!(
-                report,
-                "\n== {variables:?} {line}\netcdctl: {wanted}\nours: {got}"
-            );
+            let _ = writeln!(report, "\n== {variables:?} {line}\netcdctl: {wanted}\nours: {got}");
         }
     }
     assert!(report.is_empty(), "{report}");
@@ -681,15 +604,7 @@ async fn variables_count_as_for_etcdctl() {
 /// The message that a program writes for the event of revision 1, when it watches `key` from there on.
 fn watched_message(program: &Path, endpoint: &str, key: &str) -> Vec<u8> {
     let mut child = Command::new(program)
-        .args([
-            "--endpoints",
-            endpoint,
-            "watch",
-            key,
-            "--rev=1",
-            "-w",
-            "protobuf",
-        ])
+        .args(["--endpoints", endpoint, "watch", key, "--rev=1", "-w", "protobuf"])
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
@@ -756,9 +671,7 @@ impl Running {
     }
 
     fn line(&self) -> String {
-        self.lines
-            .recv_timeout(deadline(LIMIT))
-            .expect("one more line in time")
+        self.lines.recv_timeout(deadline(LIMIT)).expect("one more line in time")
     }
 
     fn interrupt(&self) {
@@ -783,24 +696,11 @@ async fn metastorectl_watches_locks_elects_and_keeps_alive() {
     let client = member.client();
     client.put("w/a", "1").await.unwrap();
 
-    let watch = Running::start(
-        &endpoint,
-        &["watch", "--prefix", "w/", "--rev=1", "--prev-kv"],
-    );
-    assert_eq!(
-        [watch.line(), watch.line(), watch.line()],
-        ["PUT", "w/a", "1"]
-    );
+    let watch = Running::start(&endpoint, &["watch", "--prefix", "w/", "--rev=1", "--prev-kv"]);
+    assert_eq!([watch.line(), watch.line(), watch.line()], ["PUT", "w/a", "1"]);
     let exec = Running::start(
         &endpoint,
-        &[
-            "watch",
-            "w/a",
-            "--",
-            "sh",
-            "-c",
-            "echo run $ETCD_WATCH_EVENT_TYPE $ETCD_WATCH_VALUE",
-        ],
+        &["watch", "w/a", "--", "sh", "-c", "echo run $ETCD_WATCH_EVENT_TYPE $ETCD_WATCH_VALUE"],
     );
     let mut interactive = Running::start(&endpoint, &["watch", "-i"]);
     let stdin = interactive.child.stdin.as_mut().unwrap();
@@ -809,10 +709,7 @@ async fn metastorectl_watches_locks_elects_and_keeps_alive() {
     assert_eq!(lines, ["PUT", "w/a", "1"]);
     // The watch without a revision may not have begun: written until it shows something.
     eventually("the command runs", LIMIT, || async {
-        client
-            .put("w/a", "2")
-            .await
-            .map_err(|error| error.to_string())?;
+        client.put("w/a", "2").await.map_err(|error| error.to_string())?;
         let next = exec.lines.recv_timeout(Duration::from_millis(200));
         next.map(drop).map_err(|error| error.to_string())
     })
@@ -861,14 +758,7 @@ async fn metastorectl_mirrors_into_another_store() {
     }
     let _mirror = Running::start(
         &source.address(),
-        &[
-            "make-mirror",
-            "--prefix",
-            "m/",
-            "--dest-prefix",
-            "copy/",
-            &target.address(),
-        ],
+        &["make-mirror", "--prefix", "m/", "--dest-prefix", "copy/", &target.address()],
     );
     let wait_for = async |key: &'static str, value: &'static str| {
         let client = target.client();
@@ -888,18 +778,10 @@ async fn metastorectl_mirrors_into_another_store() {
 
 /// A program's help for a command.
 fn help(program: &Path, command: &[String]) -> String {
-    let output = Command::new(program)
-        .args(command)
-        .arg("--help")
-        .output()
-        .unwrap();
+    let output = Command::new(program).args(command).arg("--help").output().unwrap();
     let all = [output.stdout, output.stderr].concat();
     let text = String::from_utf8(all).unwrap();
-    assert!(
-        output.status.success(),
-        "{} {command:?}: {text}",
-        program.display()
-    );
+    assert!(output.status.success(), "{} {command:?}: {text}", program.display());
     text
 }
 
@@ -922,11 +804,7 @@ fn subcommands(help: &str) -> Vec<String> {
 fn flags(help: &str) -> BTreeSet<&str> {
     help.split_whitespace()
         .filter_map(|word| word.strip_prefix("--"))
-        .map(|word| {
-            word.split(['=', ',', '.', '`', ')', '['])
-                .next()
-                .unwrap_or(word)
-        })
+        .map(|word| word.split(['=', ',', '.', '`', ')', '[']).next().unwrap_or(word))
         .filter(|name| name.starts_with(char::is_alphabetic))
         .collect()
 }
@@ -952,9 +830,7 @@ fn compare_commands(etcds: &Path, ours: &Path, command: &[String], missing: &mut
     for flag in flags(&theirs).difference(&flags(&mine)) {
         // A flag stands at the beginning of its line; others are only mentioned.
         let is_own = theirs.lines().any(|line| {
-            line.trim_start()
-                .trim_start_matches("-w, ")
-                .starts_with(&format!("--{flag}"))
+            line.trim_start().trim_start_matches("-w, ").starts_with(&format!("--{flag}"))
         });
         if is_own && !hidden.contains(flag) {
             missing.push(format!("{} --{flag}", command.join(" ")));
@@ -967,10 +843,7 @@ fn compare_commands(etcds: &Path, ours: &Path, command: &[String], missing: &mut
 fn every_command_and_flag_of_etcds_tools_is_there() {
     let mut missing = Vec::new();
     let metastoreutl = metastorectl().with_file_name("metastoreutl");
-    for (etcds, ours) in [
-        (tool("etcdctl"), metastorectl()),
-        (tool("etcdutl"), metastoreutl),
-    ] {
+    for (etcds, ours) in [(tool("etcdctl"), metastorectl()), (tool("etcdutl"), metastoreutl)] {
         compare_commands(&etcds, &ours, &[], &mut missing);
     }
     let options = |program: &Path| {
@@ -978,10 +851,6 @@ fn every_command_and_flag_of_etcds_tools_is_there() {
         String::from_utf8(output.stdout).unwrap()
     };
     let (theirs, mine) = (options(&tool("etcdctl")), options(&metastorectl()));
-    missing.extend(
-        flags(&theirs)
-            .difference(&flags(&mine))
-            .map(ToString::to_string),
-    );
+    missing.extend(flags(&theirs).difference(&flags(&mine)).map(ToString::to_string));
     assert_eq!(missing, Vec::<String>::new());
 }

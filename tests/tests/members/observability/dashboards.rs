@@ -24,9 +24,9 @@ fn series() -> BTreeSet<String> {
         .flat_map(|(_, metrics)| *metrics)
         .flat_map(|metric| match metric.kind {
             Kind::Counter | Kind::Gauge => vec![metric.name.to_owned()],
-            Kind::Histogram(_) => ["bucket", "sum", "count"]
-                .map(|part| format!("{}_{part}", metric.name))
-                .to_vec(),
+            Kind::Histogram(_) => {
+                ["bucket", "sum", "count"].map(|part| format!("{}_{part}", metric.name)).to_vec()
+            }
         })
         .collect()
 }
@@ -66,10 +66,7 @@ fn alerts_read_metrics_that_exist_and_have_a_runbook() {
     let runbooks = fs::read_to_string(documents().join("runbooks.md")).unwrap();
     let runbooks = runbooks.to_lowercase();
     let mut alerts = BTreeSet::new();
-    for rule in groups
-        .iter()
-        .flat_map(|group| group["rules"].as_array().expect("rules"))
-    {
+    for rule in groups.iter().flat_map(|group| group["rules"].as_array().expect("rules")) {
         let alert = rule["alert"].as_str().expect("a name");
         assert!(alerts.insert(alert.to_owned()), "{alert} stands twice");
         assert_shown(alert, rule["expr"].as_str().expect("an expression"));
@@ -93,10 +90,7 @@ fn alerts_read_metrics_that_exist_and_have_a_runbook() {
 #[test]
 #[ignore = "needs programs of others"]
 fn prometheus_accepts_the_alerts_and_raises_them() {
-    for command in [
-        ["check", "rules", "rules.yaml"],
-        ["test", "rules", "rules.test.yaml"],
-    ] {
+    for command in [["check", "rules", "rules.yaml"], ["test", "rules", "rules.test.yaml"]] {
         let output = Command::new(promtool())
             .args(command)
             .current_dir(documents().join("monitoring"))
@@ -123,10 +117,7 @@ fn the_dashboard_reads_metrics_that_exist() {
             expressions += 1;
         }
     }
-    for variable in dashboard["templating"]["list"]
-        .as_array()
-        .expect("variables")
-    {
+    for variable in dashboard["templating"]["list"].as_array().expect("variables") {
         if let Some(query) = variable.pointer("/query/query").and_then(Value::as_str) {
             assert_shown("a variable", query);
         }

@@ -45,10 +45,7 @@ async fn variables_and_profiles_are_shown() {
         assert!(heap.text().contains("metastore_"), "{}", heap.text());
     }
     load.abort();
-    for (path, status) in [
-        ("/debug/pprof/goroutine", 501),
-        ("/debug/pprof/nonsense", 404),
-    ] {
+    for (path, status) in [("/debug/pprof/goroutine", 501), ("/debug/pprof/nonsense", 404)] {
         assert_eq!(http::get(&member.address(), path).status, status, "{path}");
     }
 }
@@ -84,9 +81,7 @@ async fn the_log_goes_to_a_file_that_rotates() {
     ] {
         let builder = flags
             .iter()
-            .fold(MemberBuilder::new(Program::MetaStore), |builder, flag| {
-                builder.flag(*flag)
-            });
+            .fold(MemberBuilder::new(Program::MetaStore), |builder, flag| builder.flag(*flag));
         let (status, log) = builder.run_to_end().await;
         assert!(!status.success(), "{flags:?}");
         assert!(log.contains("log"), "{log}");

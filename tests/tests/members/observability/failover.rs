@@ -57,11 +57,7 @@ impl Running {
     async fn exit_code(&mut self) -> Option<i32> {
         eventually("the command ends", LIMIT, || {
             let status = self.child.try_wait().unwrap();
-            std::future::ready(
-                status
-                    .map(|status| status.code())
-                    .ok_or("it runs".to_owned()),
-            )
+            std::future::ready(status.map(|status| status.code()).ok_or("it runs".to_owned()))
         })
         .await
     }
@@ -211,10 +207,8 @@ async fn the_last_reason_is_told_when_no_member_answers() {
     assert_eq!(output.status.code(), Some(1));
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(said.contains("cannot connect to 127.0.0.1:2: "), "{said}");
-    let output = Command::new(metastorectl())
-        .args(["--endpoints=nonsense", "get", "a"])
-        .output()
-        .unwrap();
+    let output =
+        Command::new(metastorectl()).args(["--endpoints=nonsense", "get", "a"]).output().unwrap();
     assert_eq!(output.status.code(), Some(128));
 }
 
@@ -323,10 +317,8 @@ async fn a_lock_ends_with_its_lease() {
     let mut lock = Running::start(&endpoint, &["lock", "a", "--ttl=2"]);
     let script =
         "trap 'echo asked; exit 0' TERM; echo runs; for i in $(seq 600); do sleep 0.1; done";
-    let mut command = Running::start(
-        &endpoint,
-        &["lock", "b", "--ttl=2", "--", "sh", "-c", script],
-    );
+    let mut command =
+        Running::start(&endpoint, &["lock", "b", "--ttl=2", "--", "sh", "-c", script]);
     let mut alive = Running::start(&endpoint, &["lease", "keep-alive", lease]);
     assert!(lock.line().await.starts_with("a/"));
     assert_eq!(command.line().await, "runs");
@@ -352,11 +344,7 @@ async fn a_lock_is_taken_although_its_history_was_compacted() {
     assert!(holder.line().await.starts_with("a/"));
     let mut waiting = Running::start(&endpoint, &["lock", "a"]);
     let mut candidates = run(&endpoint, "get --prefix --keys-only a/");
-    while String::from_utf8_lossy(&candidates.stdout)
-        .matches("a/")
-        .count()
-        < 2
-    {
+    while String::from_utf8_lossy(&candidates.stdout).matches("a/").count() < 2 {
         candidates = run(&endpoint, "get --prefix --keys-only a/");
     }
     // Then it also watches.
@@ -402,10 +390,7 @@ async fn a_command_outlives_its_token() {
 
 /// Completions that bash offers behind these words.
 fn bash_offers(words: &[&str]) -> String {
-    let script = Command::new(metastorectl())
-        .args(["completion", "bash"])
-        .output()
-        .unwrap();
+    let script = Command::new(metastorectl()).args(["completion", "bash"]).output().unwrap();
     let mut asking = String::from_utf8(script.stdout).unwrap();
     let quoted: Vec<String> = words.iter().map(|word| format!("'{word}'")).collect();
     asking += &format!(
@@ -414,11 +399,7 @@ fn bash_offers(words: &[&str]) -> String {
         words.len() - 1
     );
     let output = Command::new("bash").args(["-c", &asking]).output().unwrap();
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap().trim().to_owned()
 }
 
@@ -426,10 +407,7 @@ fn bash_offers(words: &[&str]) -> String {
 fn bash_completes_commands_and_flags() {
     assert_eq!(bash_offers(&["metastorectl", "snap"]), "snapshot");
     assert_eq!(bash_offers(&["metastorectl", "lease", "g"]), "grant");
-    assert_eq!(
-        bash_offers(&["metastorectl", "--hex", "get", "--print-v"]),
-        "--print-value-only"
-    );
+    assert_eq!(bash_offers(&["metastorectl", "--hex", "get", "--print-v"]), "--print-value-only");
     assert_eq!(bash_offers(&["metastorectl", "user", "re"]), "revoke-role");
     assert_eq!(bash_offers(&["metastorectl", "nonsense", "x"]), "");
 }
@@ -439,11 +417,7 @@ fn bash_completes_commands_and_flags() {
 fn zsh_completes_commands() {
     let script = r#"autoload -U compinit; compinit -D; source <("$0" completion zsh)
         COMP_WORDS=(metastorectl lease '') COMP_CWORD=2; emulate sh -c _metastorectl; echo "${COMPREPLY[@]}""#;
-    match Command::new("zsh")
-        .args(["-fc", script])
-        .arg(metastorectl())
-        .output()
-    {
+    match Command::new("zsh").args(["-fc", script]).arg(metastorectl()).output() {
         Ok(output) => assert_eq!(
             String::from_utf8_lossy(&output.stdout),
             "grant revoke timetolive list keep-alive\n"
@@ -461,10 +435,7 @@ fn every_shell_has_a_script_with_every_command() {
         ("fish", Some(("fish", "--no-execute"))),
         ("powershell", None),
     ] {
-        let output = Command::new(metastorectl())
-            .args(["completion", shell])
-            .output()
-            .unwrap();
+        let output = Command::new(metastorectl()).args(["completion", shell]).output().unwrap();
         assert!(output.status.success(), "{shell}");
         let script = String::from_utf8(output.stdout).unwrap();
         for word in ["snapshot", "grant-permission", "make-mirror", "prev-kv"] {
@@ -484,9 +455,6 @@ fn every_shell_has_a_script_with_every_command() {
             Err(_) => eprintln!("not read by {program}, which is not installed"),
         }
     }
-    let output = Command::new(metastorectl())
-        .args(["completion", "tcsh"])
-        .output()
-        .unwrap();
+    let output = Command::new(metastorectl()).args(["completion", "tcsh"]).output().unwrap();
     assert_eq!(output.status.code(), Some(1));
 }

@@ -23,26 +23,14 @@ const ONLY_ETCD: &[(&str, &str)] = &[
     ("etcd_server_go_version", "there is no Go"),
     ("etcd_grpc_proxy_", "the proxy is no part of the server"),
     ("etcd_debugging_store_", "the v2 store is gone"),
-    (
-        "etcd_debugging_disk_backend_commit_",
-        "parts of a commit of bbolt",
-    ),
+    ("etcd_debugging_disk_backend_commit_", "parts of a commit of bbolt"),
     (
         "etcd_debugging_mvcc_index_compaction_pause_",
         "there is no index beside the store that is compacted",
     ),
-    (
-        "etcd_debugging_snap_save_marshalling_",
-        "snapshots are files of the engine",
-    ),
-    (
-        "etcd_snap_db_fsync_",
-        "a received snapshot is synced file by file while it arrives",
-    ),
-    (
-        "etcd_mvcc_db_open_read_transactions",
-        "reads hold no transaction open",
-    ),
+    ("etcd_debugging_snap_save_marshalling_", "snapshots are files of the engine"),
+    ("etcd_snap_db_fsync_", "a received snapshot is synced file by file while it arrives"),
+    ("etcd_mvcc_db_open_read_transactions", "reads hold no transaction open"),
 ];
 
 fn scrape(member: &Member) -> BTreeMap<String, Family> {
@@ -56,28 +44,20 @@ fn scrape(member: &Member) -> BTreeMap<String, Family> {
 }
 
 async fn start(program: Program) -> Member {
-    MemberBuilder::new(program)
-        .flag("--metrics=extensive")
-        .start()
-        .await
+    MemberBuilder::new(program).flag("--metrics=extensive").start().await
 }
 
 /// One operation of every kind, the same on every store.
 async fn work(member: &Member) {
     let client = &member.client();
     use pb::request_op::Request as Op;
-    let op = |request| pb::RequestOp {
-        request: Some(request),
-    };
+    let op = |request| pb::RequestOp { request: Some(request) };
     let put = |key: &'static str, value: &'static str| pb::PutRequest {
         key: key.into(),
         value: value.into(),
         ..Default::default()
     };
-    let range = |key: &'static str| pb::RangeRequest {
-        key: key.into(),
-        ..Default::default()
-    };
+    let range = |key: &'static str| pb::RangeRequest { key: key.into(), ..Default::default() };
     let compare = |key: &'static str, version: i64| pb::Compare {
         key: key.into(),
         target: pb::compare::CompareTarget::Version as i32,
@@ -87,24 +67,9 @@ async fn work(member: &Member) {
     let mut kv = client.kv.clone();
     kv.put(put("a", "1")).await.unwrap();
     kv.put(put("b", "22")).await.unwrap();
-    kv.put(pb::PutRequest {
-        prev_kv: true,
-        ..put("a", "333")
-    })
-    .await
-    .unwrap();
-    kv.put(pb::PutRequest {
-        ignore_value: true,
-        ..put("a", "")
-    })
-    .await
-    .unwrap();
-    kv.put(pb::PutRequest {
-        ignore_value: true,
-        ..put("missing", "")
-    })
-    .await
-    .unwrap_err();
+    kv.put(pb::PutRequest { prev_kv: true, ..put("a", "333") }).await.unwrap();
+    kv.put(pb::PutRequest { ignore_value: true, ..put("a", "") }).await.unwrap();
+    kv.put(pb::PutRequest { ignore_value: true, ..put("missing", "") }).await.unwrap_err();
     kv.put(put("", "refused")).await.unwrap_err();
     kv.range(range("a")).await.unwrap();
     kv.range(pb::RangeRequest {
@@ -115,18 +80,10 @@ async fn work(member: &Member) {
     })
     .await
     .unwrap();
-    kv.range(pb::RangeRequest {
-        revision: 1_000_000,
-        ..range("a")
-    })
-    .await
-    .unwrap_err();
-    kv.delete_range(pb::DeleteRangeRequest {
-        key: "b".into(),
-        ..Default::default()
-    })
-    .await
-    .unwrap();
+    kv.range(pb::RangeRequest { revision: 1_000_000, ..range("a") }).await.unwrap_err();
+    kv.delete_range(pb::DeleteRangeRequest { key: "b".into(), ..Default::default() })
+        .await
+        .unwrap();
     kv.delete_range(pb::DeleteRangeRequest {
         key: "b".into(),
         prev_kv: true,
@@ -171,31 +128,19 @@ async fn work(member: &Member) {
     })
     .await
     .unwrap_err();
-    kv.range_stream(range("c"))
-        .await
-        .unwrap()
-        .into_inner()
-        .collect::<Vec<_>>()
-        .await;
+    kv.range_stream(range("c")).await.unwrap().into_inner().collect::<Vec<_>>().await;
     leases_watches_and_the_rest(client, &member.endpoint()).await;
 }
 
 async fn leases_watches_and_the_rest(client: &Client, endpoint: &str) {
     let mut lease = client.lease.clone();
     for (id, ttl) in [(7, 100), (8, 5000)] {
-        lease
-            .lease_grant(pb::LeaseGrantRequest { id, ttl })
-            .await
-            .unwrap();
+        lease.lease_grant(pb::LeaseGrantRequest { id, ttl }).await.unwrap();
     }
     client
         .kv
         .clone()
-        .put(pb::PutRequest {
-            key: "leased".into(),
-            lease: 8,
-            ..Default::default()
-        })
+        .put(pb::PutRequest { key: "leased".into(), lease: 8, ..Default::default() })
         .await
         .unwrap();
     let renewals = [7, 7, 99].map(|id| pb::LeaseKeepAliveRequest { id });
@@ -210,29 +155,13 @@ async fn leases_watches_and_the_rest(client: &Client, endpoint: &str) {
     for id in [8, 8] {
         let _ = lease.lease_revoke(pb::LeaseRevokeRequest { id }).await;
     }
-    lease
-        .lease_time_to_live(pb::LeaseTimeToLiveRequest { id: 7, keys: true })
-        .await
-        .unwrap();
+    lease.lease_time_to_live(pb::LeaseTimeToLiveRequest { id: 7, keys: true }).await.unwrap();
     lease.lease_leases(pb::LeaseLeasesRequest {}).await.unwrap();
     client.members().await.unwrap();
     client.status().await.unwrap();
     client.hash_kv(0).await.unwrap();
-    client
-        .maintenance
-        .clone()
-        .hash(pb::HashRequest {})
-        .await
-        .unwrap();
-    client
-        .kv
-        .clone()
-        .compact(pb::CompactionRequest {
-            revision: 4,
-            physical: true,
-        })
-        .await
-        .unwrap();
+    client.maintenance.clone().hash(pb::HashRequest {}).await.unwrap();
+    client.kv.clone().compact(pb::CompactionRequest { revision: 4, physical: true }).await.unwrap();
     // History from revision 5 on.
     let create = pb::WatchCreateRequest {
         key: "\0".into(),
@@ -253,13 +182,7 @@ async fn watch_and_leave(endpoint: &str, create: pb::WatchCreateRequest, events_
             request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)),
         };
         let requests = tokio_stream::once(create).chain(tokio_stream::pending());
-        let mut answers = client
-            .watch
-            .clone()
-            .watch(requests)
-            .await
-            .unwrap()
-            .into_inner();
+        let mut answers = client.watch.clone().watch(requests).await.unwrap().into_inner();
         assert!(answers.next().await.unwrap().unwrap().created);
         let mut events = 0;
         while events < events_wanted {
@@ -267,10 +190,7 @@ async fn watch_and_leave(endpoint: &str, create: pb::WatchCreateRequest, events_
         }
     };
     tokio::task::spawn_blocking(move || {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(watching);
     })
     .await
@@ -281,10 +201,8 @@ async fn watch_and_leave(endpoint: &str, create: pb::WatchCreateRequest, events_
 async fn watch_is_over(member: &Member) -> BTreeMap<String, Family> {
     eventually("the watch is over", LIMIT, || async {
         let families = scrape(member);
-        let streams = families["etcd_debugging_mvcc_watch_stream_total"]
-            .samples
-            .values()
-            .sum::<f64>();
+        let streams =
+            families["etcd_debugging_mvcc_watch_stream_total"].samples.values().sum::<f64>();
         // The end of the stream counts as a message. etcd notes it a little later than that the watch is gone.
         let received = families["grpc_server_msg_received_total"]
             .samples
@@ -395,9 +313,7 @@ fn changes(
     let mut changes = BTreeMap::new();
     for name in EXACT {
         let before = before.get(*name).unwrap_or(&none);
-        let after = after
-            .get(*name)
-            .unwrap_or_else(|| panic!("{name} is missing"));
+        let after = after.get(*name).unwrap_or_else(|| panic!("{name} is missing"));
         let is_histogram = after.kind == "histogram";
         for ((sample, labels), value) in &after.samples {
             if is_histogram && !sample.ends_with("_count") {
@@ -421,14 +337,9 @@ async fn counters_count_exactly_what_etcd_counts() {
         let before = eventually("the cluster's version is decided", LIMIT, || async {
             let families = scrape(&member);
             let sum = |name: &str| {
-                families
-                    .get(name)
-                    .map_or(0.0, |family| family.samples.values().sum::<f64>())
+                families.get(name).map_or(0.0, |family| family.samples.values().sum::<f64>())
             };
-            match (
-                sum("etcd_cluster_version"),
-                sum("etcd_server_proposals_pending"),
-            ) {
+            match (sum("etcd_cluster_version"), sum("etcd_server_proposals_pending")) {
                 (decided, 0.0) if decided > 0.0 => Ok(families),
                 other => Err(format!("{other:?}")),
             }
@@ -460,10 +371,7 @@ async fn two_puts_and_a_cancelled_watch_are_counted_to_the_letter() {
     let client = member.client();
     client.put("a", "1").await.unwrap();
     client.put("a", "2").await.unwrap();
-    let create = pb::WatchCreateRequest {
-        key: "a".into(),
-        ..Default::default()
-    };
+    let create = pb::WatchCreateRequest { key: "a".into(), ..Default::default() };
     watch_and_leave(&member.endpoint(), create, 0).await;
     watch_is_over(&member).await;
     let text = http::get(&member.address(), "/metrics").text();
@@ -492,9 +400,7 @@ async fn members_show_each_other() {
     let cluster = Cluster::start(Program::MetaStore, 3).await;
     cluster.members[0].client().put("a", "1").await.unwrap();
     let sum = |families: &BTreeMap<String, Family>, name: &str| {
-        families
-            .get(name)
-            .map_or(0.0, |family| family.samples.values().sum())
+        families.get(name).map_or(0.0, |family| family.samples.values().sum())
     };
     let mut leaders = 0.0;
     for member in &cluster.members {

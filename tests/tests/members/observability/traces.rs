@@ -159,9 +159,7 @@ async fn collector() -> (String, Received) {
                             .body(())
                             .unwrap();
                         let mut stream = respond.send_response(head, false).unwrap();
-                        stream
-                            .send_data(Bytes::from_static(&[0; 5]), false)
-                            .unwrap();
+                        stream.send_data(Bytes::from_static(&[0; 5]), false).unwrap();
                         let mut trailers = http::HeaderMap::new();
                         trailers.insert("grpc-status", "0".parse().unwrap());
                         stream.send_trailers(trailers).unwrap();
@@ -192,23 +190,12 @@ async fn requests_that_their_clients_trace_are_traced_with_the_names_of_etcd() {
         .start()
         .await;
     let mut kv = member.client().kv;
-    let put = pb::PutRequest {
-        key: "traced".into(),
-        value: "1".into(),
-        ..Default::default()
-    };
+    let put = pb::PutRequest { key: "traced".into(), value: "1".into(), ..Default::default() };
     kv.put(traced(put.clone(), true)).await.unwrap();
-    let range = pb::RangeRequest {
-        key: "traced".into(),
-        limit: 7,
-        ..Default::default()
-    };
+    let range = pb::RangeRequest { key: "traced".into(), limit: 7, ..Default::default() };
     kv.range(traced(range, true)).await.unwrap();
     // Neither of these is wanted: by its client, and by the sampling rate of 0.
-    let key = |key: &'static str| pb::PutRequest {
-        key: key.into(),
-        ..put.clone()
-    };
+    let key = |key: &'static str| pb::PutRequest { key: key.into(), ..put.clone() };
     kv.put(traced(key("unwanted"), false)).await.unwrap();
     kv.put(key("rootless")).await.unwrap();
 

@@ -29,10 +29,7 @@ async fn assert_serves(client: &Client, what: &str) {
     let (pair, _) = client.get("a").await.unwrap();
     assert_eq!(pair.unwrap().value, "1", "{what}");
     let took = start.elapsed();
-    assert!(
-        took < deadline(SERVED_WITHIN),
-        "{what}: a read took {took:?}"
-    );
+    assert!(took < deadline(SERVED_WITHIN), "{what}: a read took {took:?}");
 }
 
 /// A request for a Range of `a` on this stream, without its end.
@@ -56,9 +53,7 @@ fn hello() -> Vec<u8> {
 /// Writes until the server closes the connection or all is written; what the server said.
 fn attack(member: &Member, pieces: impl Iterator<Item = Vec<u8>>) -> Vec<u8> {
     let mut stream = connect(member);
-    stream
-        .set_write_timeout(Some(Duration::from_secs(5)))
-        .unwrap();
+    stream.set_write_timeout(Some(Duration::from_secs(5))).unwrap();
     stream.set_nonblocking(false).unwrap();
     let mut reader = stream.try_clone().unwrap();
     let answers = std::thread::spawn(move || {
@@ -123,9 +118,7 @@ async fn floods_of_frames_harm_nobody_else() {
                     let Ok(mut stream) = TcpStream::connect(address) else {
                         return;
                     };
-                    stream
-                        .set_write_timeout(Some(Duration::from_secs(3)))
-                        .unwrap();
+                    stream.set_write_timeout(Some(Duration::from_secs(3))).unwrap();
                     for piece in pieces {
                         if stream.write_all(&piece).is_err() {
                             return;
@@ -175,10 +168,7 @@ async fn endless_heads_of_http1_end_with_an_error() {
             let answer = attack(&member, bomb);
             let answer = String::from_utf8_lossy(&answer);
             // A client that goes on writing may see a reset before the answer.
-            assert!(
-                answer.is_empty() || answer.starts_with("HTTP/1.1 4"),
-                "{name}: {answer}"
-            );
+            assert!(answer.is_empty() || answer.starts_with("HTTP/1.1 4"), "{name}: {answer}");
             assert_serves(&client, name).await;
         }
         if subject() == Program::MetaStore {
@@ -202,12 +192,7 @@ async fn slow_clients_harm_nobody_else() {
             b"POST /v3/kv/range HTTP/1.1\r\nHost: a\r\nContent-Length: 100000\r\n\r\n{\"key\":\""
                 .to_vec(),
             b"GET /health HTTP/1.1\r\nHost: a\r\nX-Slow: ".to_vec(),
-            [
-                hello(),
-                range_headers(1, 4),
-                vec![0, 0, 100, 0, 0, 0, 0, 0, 1, 0],
-            ]
-            .concat(),
+            [hello(), range_headers(1, 4), vec![0, 0, 100, 0, 0, 0, 0, 0, 1, 0]].concat(),
             PREFACE[..12].to_vec(),
         ];
         let mut slow: Vec<TcpStream> = (0..SLOW)
@@ -276,10 +261,7 @@ async fn lists_that_nobody_reads_have_their_limit() {
             // The same client, by its address: a small read passes while lists wait.
             let read = client.get("a").await;
             if let Err(status) = read {
-                assert!(
-                    status.message().contains("too many requests"),
-                    "round {round}: {status}"
-                );
+                assert!(status.message().contains("too many requests"), "round {round}: {status}");
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
@@ -287,14 +269,10 @@ async fn lists_that_nobody_reads_have_their_limit() {
         // All lists together would be 3.2 GiB.
         assert!(held < 512 << 20, "{} MiB more", held >> 20);
         drop(stream);
-        metastore_tests::eventually(
-            "the limit is free again",
-            Duration::from_secs(20),
-            || async {
-                let read = client.get("a").await;
-                read.map(drop).map_err(|status| status.to_string())
-            },
-        )
+        metastore_tests::eventually("the limit is free again", Duration::from_secs(20), || async {
+            let read = client.get("a").await;
+            read.map(drop).map_err(|status| status.to_string())
+        })
         .await;
         member.assert_log_is_clean();
     })
@@ -303,9 +281,7 @@ async fn lists_that_nobody_reads_have_their_limit() {
 
 fn open_files(member: &Member) -> usize {
     let process = member.process_id().unwrap();
-    std::fs::read_dir(format!("/proc/{process}/fd"))
-        .unwrap()
-        .count()
+    std::fs::read_dir(format!("/proc/{process}/fd")).unwrap().count()
 }
 
 /// A silent connection takes an open file for five minutes. The store ends the member when it cannot open one.
@@ -322,10 +298,7 @@ async fn silent_connections_leave_a_member_the_files_that_it_needs() {
         client.put("a", "1").await.unwrap();
         let process = Pid::from_raw(member.process_id().unwrap().try_into().unwrap());
         let limit = Some(u64::from(FILES_MAX));
-        let limit = Rlimit {
-            current: limit,
-            maximum: limit,
-        };
+        let limit = Rlimit { current: limit, maximum: limit };
         prlimit(process, Resource::Nofile, limit).unwrap();
 
         let silent: Vec<_> = (0..FILES_MAX + 100).map(|_| connect(&member)).collect();
@@ -337,10 +310,7 @@ async fn silent_connections_leave_a_member_the_files_that_it_needs() {
         .await;
         // Both open files.
         let mut maintenance = client.maintenance.clone();
-        maintenance
-            .defragment(DefragmentRequest::default())
-            .await
-            .unwrap();
+        maintenance.defragment(DefragmentRequest::default()).await.unwrap();
         client.put("a", "2").await.unwrap();
         assert_eq!(http::get(&metrics, "/health").status, 200);
 

@@ -31,24 +31,9 @@ struct Extreme {
 }
 
 const EXTREMES: &[Extreme] = &[
-    Extreme {
-        unsigned: "0",
-        unsigned32: "0",
-        signed: "0",
-        duration: "0",
-    },
-    Extreme {
-        unsigned: "1",
-        unsigned32: "1",
-        signed: "1",
-        duration: "1ns",
-    },
-    Extreme {
-        unsigned: "0",
-        unsigned32: "0",
-        signed: "-1",
-        duration: "-1s",
-    },
+    Extreme { unsigned: "0", unsigned32: "0", signed: "0", duration: "0" },
+    Extreme { unsigned: "1", unsigned32: "1", signed: "1", duration: "1ns" },
+    Extreme { unsigned: "0", unsigned32: "0", signed: "-1", duration: "-1s" },
     Extreme {
         unsigned: MAX,
         unsigned32: "4294967295",

@@ -53,9 +53,7 @@ async fn keeps_one_store(member: &Member) {
     eventually("replaced stores are removed", CHANGE_LIMIT, || async {
         let entries = store.read_dir().into_iter().flatten().flatten();
         let stores = entries.filter(|entry| entry.path().is_dir()).count();
-        (stores <= 1)
-            .then_some(())
-            .ok_or(format!("{stores} stores"))
+        (stores <= 1).then_some(()).ok_or(format!("{stores} stores"))
     })
     .await;
 }
@@ -70,10 +68,7 @@ async fn make_leader(cluster: &Cluster, index: usize) {
         }
         let mut maintenance = cluster.members[leader].client().maintenance.clone();
         let moved = maintenance
-            .move_leader(pb::MoveLeaderRequest {
-                target_id,
-                ..Default::default()
-            })
+            .move_leader(pb::MoveLeaderRequest { target_id, ..Default::default() })
             .await;
         moved.map(drop).map_err(|error| error.to_string())
     })
@@ -135,10 +130,7 @@ async fn a_new_member_that_answers_can_lead_at_once() {
             let target_id = status.header.unwrap().member_id;
             let leader = cluster.members[cluster.leader().await].client();
             let mut maintenance = leader.maintenance.clone();
-            let request = pb::MoveLeaderRequest {
-                target_id,
-                ..Default::default()
-            };
+            let request = pb::MoveLeaderRequest { target_id, ..Default::default() };
             maintenance.move_leader(request).await.unwrap();
         }
     })

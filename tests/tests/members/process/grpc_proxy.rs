@@ -96,9 +96,7 @@ impl Proxy {
         let text = String::from_utf8(text).unwrap();
         // The client's own log has times.
         let lines = text.lines().filter(|line| !line.starts_with("{\"level\":"));
-        let lines: Vec<_> = lines
-            .map(|line| line.replace(&self.address, "PROXY"))
-            .collect();
+        let lines: Vec<_> = lines.map(|line| line.replace(&self.address, "PROXY")).collect();
         format!("{}\n{}", output.status, lines.join("\n"))
     }
 }
@@ -185,11 +183,8 @@ async fn the_keys_of_a_namespace_are_its_own() {
             assert_eq!(found.unwrap().value, "inside");
 
             // From the first key on, to the end of the namespace.
-            let all = pb::RangeRequest {
-                key: "\0".into(),
-                range_end: "\0".into(),
-                ..Default::default()
-            };
+            let all =
+                pb::RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
             let found = inside.kv.clone().range(all).await.unwrap().into_inner();
             let keys: Vec<_> = found.kvs.iter().map(|pair| decode(pair).key).collect();
             assert_eq!(keys, ["a"]);
@@ -200,21 +195,12 @@ async fn the_keys_of_a_namespace_are_its_own() {
                 target_union: Some(pb::compare::TargetUnion::Value("inside".into())),
                 ..Default::default()
             };
-            let delete = pb::DeleteRangeRequest {
-                key: "a".into(),
-                prev_kv: true,
-                ..Default::default()
-            };
-            let operation = |request| pb::RequestOp {
-                request: Some(request),
-            };
+            let delete =
+                pb::DeleteRangeRequest { key: "a".into(), prev_kv: true, ..Default::default() };
+            let operation = |request| pb::RequestOp { request: Some(request) };
             let grant = pb::LeaseGrantRequest { ttl: 100, id: 77 };
             inside.lease.clone().lease_grant(grant).await.unwrap();
-            let put = pb::PutRequest {
-                key: "leased".into(),
-                lease: 77,
-                ..Default::default()
-            };
+            let put = pb::PutRequest { key: "leased".into(), lease: 77, ..Default::default() };
             let txn = pb::TxnRequest {
                 compare: vec![compare],
                 success: vec![
@@ -282,9 +268,7 @@ struct Answers {
 
 impl Answers {
     fn ask(&self, request: RequestUnion) {
-        let request = pb::WatchRequest {
-            request_union: Some(request),
-        };
+        let request = pb::WatchRequest { request_union: Some(request) };
         self.requests.send(request).unwrap();
     }
 }
@@ -307,20 +291,11 @@ impl std::ops::DerefMut for Answers {
 async fn send(client: &Client, first: Vec<RequestUnion>) -> Answers {
     let (requests, queue) = mpsc::unbounded_channel();
     for request in first {
-        let request = pb::WatchRequest {
-            request_union: Some(request),
-        };
+        let request = pb::WatchRequest { request_union: Some(request) };
         requests.send(request).unwrap();
     }
-    let answers = client
-        .watch
-        .clone()
-        .watch(UnboundedReceiverStream::new(queue))
-        .await;
-    Answers {
-        answers: answers.unwrap().into_inner(),
-        requests,
-    }
+    let answers = client.watch.clone().watch(UnboundedReceiverStream::new(queue)).await;
+    Answers { answers: answers.unwrap().into_inner(), requests }
 }
 
 async fn next(answers: &mut Streaming<pb::WatchResponse>) -> pb::WatchResponse {
@@ -345,12 +320,8 @@ async fn read(
 /// The value of a metric without labels.
 fn metric(address: &str, path: &str, name: &str) -> f64 {
     let text = http::get(address, path).text();
-    let line = text
-        .lines()
-        .find_map(|line| line.strip_prefix(&format!("{name} ")));
-    line.unwrap_or_else(|| panic!("no {name} in {text}"))
-        .parse()
-        .unwrap()
+    let line = text.lines().find_map(|line| line.strip_prefix(&format!("{name} ")));
+    line.unwrap_or_else(|| panic!("no {name} in {text}")).parse().unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -374,11 +345,8 @@ async fn many_watches_share_one_and_outlive_their_member() {
                 1 => first,
                 _ => first + 2,
             };
-            let create = pb::WatchCreateRequest {
-                key: "k".into(),
-                start_revision,
-                ..Default::default()
-            };
+            let create =
+                pb::WatchCreateRequest { key: "k".into(), start_revision, ..Default::default() };
             watches.push((start_revision, open(&client, create).await));
         }
         let mut revisions = vec![first];
@@ -387,12 +355,7 @@ async fn many_watches_share_one_and_outlive_their_member() {
                 member.kill();
                 member.restart().await;
             }
-            let put = || async {
-                client
-                    .put("k", "x")
-                    .await
-                    .map_err(|error| error.to_string())
-            };
+            let put = || async { client.put("k", "x").await.map_err(|error| error.to_string()) };
             revisions.push(eventually("the member is back", LIMIT, put).await);
         }
         for (start_revision, watch) in &mut watches {
@@ -400,11 +363,7 @@ async fn many_watches_share_one_and_outlive_their_member() {
                 0 => first + 1,
                 revision => revision,
             };
-            let wanted: Vec<_> = revisions
-                .iter()
-                .copied()
-                .filter(|it| *it >= begin)
-                .collect();
+            let wanted: Vec<_> = revisions.iter().copied().filter(|it| *it >= begin).collect();
             let events = read(watch, wanted.len()).await;
             let seen: Vec<_> = events
                 .iter()
@@ -413,37 +372,25 @@ async fn many_watches_share_one_and_outlive_their_member() {
             assert_eq!(seen, wanted, "from {start_revision}");
         }
         eventually("one watch is left in the member", LIMIT, || async {
-            let watchers = metric(
-                &member.address(),
-                "/metrics",
-                "etcd_debugging_mvcc_watcher_total",
-            );
+            let watchers =
+                metric(&member.address(), "/metrics", "etcd_debugging_mvcc_watcher_total");
             match watchers == 1.0 {
                 true => Ok(()),
                 false => Err(format!("{watchers} watchers")),
             }
         })
         .await;
-        let coalesced = metric(
-            &proxy.address,
-            "/proxy/metrics",
-            "etcd_grpc_proxy_watchers_coalescing_total",
-        );
+        let coalesced =
+            metric(&proxy.address, "/proxy/metrics", "etcd_grpc_proxy_watchers_coalescing_total");
         assert_eq!(coalesced, (WATCHES - 1) as f64);
         assert!(
-            metric(
-                &proxy.address,
-                "/proxy/metrics",
-                "etcd_grpc_proxy_events_coalescing_total",
-            ) > 0.0
+            metric(&proxy.address, "/proxy/metrics", "etcd_grpc_proxy_events_coalescing_total",)
+                > 0.0
         );
         drop(watches);
         eventually("no watch is left in the member", LIMIT, || async {
-            let watchers = metric(
-                &member.address(),
-                "/metrics",
-                "etcd_debugging_mvcc_watcher_total",
-            );
+            let watchers =
+                metric(&member.address(), "/metrics", "etcd_debugging_mvcc_watcher_total");
             match watchers == 0.0 {
                 true => Ok(()),
                 false => Err(format!("{watchers} watchers")),
@@ -488,10 +435,7 @@ async fn watches_are_answered_as_by_etcds_proxy() {
             client
                 .kv
                 .clone()
-                .compact(pb::CompactionRequest {
-                    revision: 4,
-                    physical: true,
-                })
+                .compact(pb::CompactionRequest { revision: 4, physical: true })
                 .await
                 .unwrap();
             let mut answers = Vec::new();
@@ -503,10 +447,7 @@ async fn watches_are_answered_as_by_etcds_proxy() {
                         filters: vec![pb::watch_create_request::FilterType::Noput.into()],
                         ..watch("b")
                     }),
-                    create(pb::WatchCreateRequest {
-                        prev_kv: true,
-                        ..watch("b")
-                    }),
+                    create(pb::WatchCreateRequest { prev_kv: true, ..watch("b") }),
                 ],
             )
             .await;
@@ -515,10 +456,7 @@ async fn watches_are_answered_as_by_etcds_proxy() {
             answers.extend(created.iter().map(outline));
             client.put("b", "1").await.unwrap();
             answers.push(outline(&next(&mut both).await));
-            let delete = pb::DeleteRangeRequest {
-                key: "b".into(),
-                ..Default::default()
-            };
+            let delete = pb::DeleteRangeRequest { key: "b".into(), ..Default::default() };
             client.kv.clone().delete_range(delete).await.unwrap();
             let mut deleted = [next(&mut both).await, next(&mut both).await];
             deleted.sort_by_key(|answer| answer.watch_id);
@@ -526,10 +464,7 @@ async fn watches_are_answered_as_by_etcds_proxy() {
 
             let mut past = send(
                 &client,
-                vec![create(pb::WatchCreateRequest {
-                    start_revision: 5,
-                    ..watch("a")
-                })],
+                vec![create(pb::WatchCreateRequest { start_revision: 5, ..watch("a") })],
             )
             .await;
             for _ in 0..2 {
@@ -537,10 +472,7 @@ async fn watches_are_answered_as_by_etcds_proxy() {
             }
             let mut compacted = send(
                 &client,
-                vec![create(pb::WatchCreateRequest {
-                    start_revision: 2,
-                    ..watch("a")
-                })],
+                vec![create(pb::WatchCreateRequest { start_revision: 2, ..watch("a") })],
             )
             .await;
             let mut last = next(&mut compacted).await;
@@ -603,12 +535,7 @@ async fn proxies_with_one_prefix_know_each_other() {
             ..Default::default()
         };
         let found = member.client().kv.clone().range(range).await.unwrap();
-        let mut entries = found
-            .into_inner()
-            .kvs
-            .iter()
-            .map(decode)
-            .collect::<Vec<_>>();
+        let mut entries = found.into_inner().kvs.iter().map(decode).collect::<Vec<_>>();
         for entry in &mut entries {
             for proxy in [&etcd, &ours] {
                 let text = String::from_utf8(entry.value.to_vec()).unwrap();
@@ -647,11 +574,7 @@ async fn a_serializable_read_may_be_kept_and_a_write_ends_that() {
             assert_eq!(value(client.get_serializable("a").await.unwrap()), "2");
             client.put("a", "3").await.unwrap();
             assert_eq!(value(client.get_serializable("a").await.unwrap()), "3");
-            let hits = metric(
-                &proxy.address,
-                "/proxy/metrics",
-                "etcd_grpc_proxy_cache_hits_total",
-            );
+            let hits = metric(&proxy.address, "/proxy/metrics", "etcd_grpc_proxy_cache_hits_total");
             assert!(hits >= 2.0, "{hits}");
         }
     })
@@ -660,19 +583,14 @@ async fn a_serializable_read_may_be_kept_and_a_write_ends_that() {
 
 /// A token for a user with this password.
 pub async fn token(client: &Client, name: &str) -> String {
-    let request = pb::AuthenticateRequest {
-        name: name.to_owned(),
-        password: "secret".to_owned(),
-    };
+    let request = pb::AuthenticateRequest { name: name.to_owned(), password: "secret".to_owned() };
     let mut auth = AuthClient::new(client.channel.clone());
     auth.authenticate(request).await.unwrap().into_inner().token
 }
 
 pub fn with_token<T>(message: T, token: &str) -> Request<T> {
     let mut request = Request::new(message);
-    request
-        .metadata_mut()
-        .insert("token", token.parse().unwrap());
+    request.metadata_mut().insert("token", token.parse().unwrap());
     request
 }
 
@@ -726,11 +644,7 @@ async fn clients_are_who_their_tokens_say() {
         let mut opened = Vec::new();
         for token in [&root, &user] {
             let requests = tokio_stream::once(create.clone()).chain(tokio_stream::pending());
-            let stream = client
-                .watch
-                .clone()
-                .watch(with_token(requests, token))
-                .await;
+            let stream = client.watch.clone().watch(with_token(requests, token)).await;
             let mut answers = stream.unwrap().into_inner();
             opened.push((next(&mut answers).await, answers));
         }
@@ -762,19 +676,12 @@ async fn every_service_is_behind_the_proxy() {
         }
 
         let mut locks = LockClient::new(client.channel.clone());
-        let lock = LockRequest {
-            name: "l".into(),
-            lease: 5,
-        };
+        let lock = LockRequest { name: "l".into(), lease: 5 };
         let key = locks.lock(lock).await.unwrap().into_inner().key;
         locks.unlock(UnlockRequest { key }).await.unwrap();
 
         let mut maintenance = client.maintenance.clone();
-        let mut snapshot = maintenance
-            .snapshot(pb::SnapshotRequest {})
-            .await
-            .unwrap()
-            .into_inner();
+        let mut snapshot = maintenance.snapshot(pb::SnapshotRequest {}).await.unwrap().into_inner();
         let mut bytes = 0;
         while let Some(piece) = snapshot.next().await {
             bytes += piece.unwrap().blob.len();
@@ -788,10 +695,7 @@ async fn every_service_is_behind_the_proxy() {
 
         let mut stream = client.kv.clone();
         client.put("a", "1").await.unwrap();
-        let range = pb::RangeRequest {
-            key: "a".into(),
-            ..Default::default()
-        };
+        let range = pb::RangeRequest { key: "a".into(), ..Default::default() };
         let mut pieces = stream.range_stream(range).await.unwrap().into_inner();
         let mut pairs = 0;
         while let Some(piece) = pieces.next().await {
@@ -801,11 +705,7 @@ async fn every_service_is_behind_the_proxy() {
 
         let large = client.put("large", vec![0; 1_600_000]).await.unwrap_err();
         assert_eq!(large.code(), Code::ResourceExhausted);
-        assert!(
-            large
-                .message()
-                .contains("trying to send message larger than max")
-        );
+        assert!(large.message().contains("trying to send message larger than max"));
     })
     .await;
 }
@@ -816,10 +716,7 @@ async fn a_call_may_wait_longer_than_pings_are_told_to() {
         let member = Member::start(subject()).await;
         let flags = ["--dial-keepalive-time=1s"];
         let proxy = Proxy::start(subject(), &member.address(), &flags).await;
-        let lock = LockRequest {
-            name: "l".into(),
-            lease: 0,
-        };
+        let lock = LockRequest { name: "l".into(), lease: 0 };
         let mut direct = LockClient::new(member.client().channel);
         let held = direct.lock(lock.clone()).await.unwrap().into_inner();
         let mut behind = LockClient::new(proxy.client().channel);
@@ -841,19 +738,13 @@ async fn a_member_may_be_lost() {
         let proxy = Proxy::start(subject(), &endpoints.join(","), &[]).await;
         let client = proxy.client();
         client.put("a", "1").await.unwrap();
-        let create = pb::WatchCreateRequest {
-            key: "a".into(),
-            ..Default::default()
-        };
+        let create = pb::WatchCreateRequest { key: "a".into(), ..Default::default() };
         let mut watch = open(&client, create).await;
         for lost in 0..3 {
             cluster.members[lost].kill();
             // Another member leads now: reads and writes find a member that answers.
             let written = eventually("the others go on", LIMIT, || async {
-                client
-                    .put("a", "2")
-                    .await
-                    .map_err(|error| error.to_string())
+                client.put("a", "2").await.map_err(|error| error.to_string())
             })
             .await;
             loop {
@@ -896,10 +787,8 @@ async fn what_a_proxy_says_of_itself() {
         let mut shown = Vec::new();
         for (proxy, mut member) in pair(&["--enable-pprof"]).await {
             let address = &proxy.address;
-            let (health, itself) = (
-                http::get(address, "/health"),
-                http::get(address, "/proxy/health"),
-            );
+            let (health, itself) =
+                (http::get(address, "/health"), http::get(address, "/proxy/health"));
             for answer in [&health, &itself] {
                 assert_eq!(answer.status, 200, "{}", answer.text());
                 assert_eq!(answer.text(), r#"{"health":"true","reason":""}"#);
@@ -952,11 +841,8 @@ async fn tls_is_spoken_on_both_sides() {
         let issue = |name: &str, common_name: &str| -> Pair {
             authority.issue(folder.path(), name, request(common_name))
         };
-        let (server, client, nameless) = (
-            issue("server", "server"),
-            issue("client", "client"),
-            issue("nameless", ""),
-        );
+        let (server, client, nameless) =
+            (issue("server", "server"), issue("client", "client"), issue("nameless", ""));
         let flag = |name: &str, path: &std::path::Path| format!("--{name}={}", path.display());
         let member = MemberBuilder::new(subject())
             .secure_clients()
@@ -1060,21 +946,11 @@ fn logged_calls(log: &str) -> Vec<String> {
         if !text.contains("payload logged as") || line["grpc.method"] == "Check" {
             continue;
         }
-        let side = if text.starts_with("received") {
-            "request"
-        } else {
-            "response"
-        };
+        let side = if text.starts_with("received") { "request" } else { "response" };
         let content = line[format!("grpc.{side}.content")].as_str().unwrap();
         let mut content: serde_json::Value = serde_json::from_str(content).unwrap_or_default();
         blank(&mut content);
-        assert!(
-            line["peer.address"]
-                .as_str()
-                .unwrap()
-                .starts_with("127.0.0.1:"),
-            "{line}"
-        );
+        assert!(line["peer.address"].as_str().unwrap().starts_with("127.0.0.1:"), "{line}");
         calls.push(format!(
             "{text}: {} {} {} {content}",
             line["grpc.service"],
@@ -1123,10 +999,7 @@ async fn calls_are_logged_as_by_etcds_proxy_and_without_secrets() {
         let [theirs, ours] = [&logs[0], &logs[1]].map(|log| logged_calls(log));
         // How often the test asked until the proxy answered is left out.
         let from_first_put = |calls: Vec<String>| -> Vec<String> {
-            calls
-                .into_iter()
-                .skip_while(|call| !call.contains("\"Put\""))
-                .collect()
+            calls.into_iter().skip_while(|call| !call.contains("\"Put\"")).collect()
         };
         let (theirs, ours) = (from_first_put(theirs), from_first_put(ours));
         assert!(theirs.len() >= 24, "{theirs:#?}");
@@ -1152,20 +1025,9 @@ fn a_proxy_without_sense_is_refused() {
             (&["grpc-proxy", "start", "--resolver-prefix=a"], 1),
             (&["grpc-proxy", "start", "--resolver-ttl=1"], 1),
             (&["grpc-proxy", "start", "--tls-min-version=TLS1.1"], 1),
-            (
-                &[
-                    "grpc-proxy",
-                    "start",
-                    "--cert-file=/none",
-                    "--key-file=/none",
-                ],
-                1,
-            ),
+            (&["grpc-proxy", "start", "--cert-file=/none", "--key-file=/none"], 1),
             (&["grpc-proxy", "start", "--listen-addr=nonsense"], 1),
-            (
-                &["grpc-proxy", "start", "--cacert=/none", "--cert=/none"],
-                1,
-            ),
+            (&["grpc-proxy", "start", "--cacert=/none", "--cert=/none"], 1),
         ] {
             let output = Command::new(program.path()).args(arguments).output();
             let code = output.unwrap().status.code();
@@ -1176,28 +1038,21 @@ fn a_proxy_without_sense_is_refused() {
 
 /// Names of the flags in a help text.
 fn flags_in(program: Program) -> BTreeSet<String> {
-    let output = Command::new(program.path())
-        .args(["grpc-proxy", "start", "--help"])
-        .output()
-        .unwrap();
+    let output =
+        Command::new(program.path()).args(["grpc-proxy", "start", "--help"]).output().unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
     text.split_whitespace()
         .filter_map(|word| word.strip_prefix("--"))
         .map(|word| word.split(['=', '[']).next().unwrap().to_owned())
-        .filter(|name| {
-            name.chars()
-                .all(|letter| letter.is_ascii_lowercase() || letter == '-')
-        })
+        .filter(|name| name.chars().all(|letter| letter.is_ascii_lowercase() || letter == '-'))
         .collect()
 }
 
 #[test]
 #[ignore = "needs programs of others"]
 fn every_flag_of_etcds_proxy_is_known() {
-    let missing: Vec<_> = flags_in(Program::Etcd)
-        .difference(&flags_in(Program::MetaStore))
-        .cloned()
-        .collect();
+    let missing: Vec<_> =
+        flags_in(Program::Etcd).difference(&flags_in(Program::MetaStore)).cloned().collect();
     // See docs/limitations.md.
     assert_eq!(missing, ["experimental-leasing-prefix"]);
 }

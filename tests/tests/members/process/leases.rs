@@ -88,10 +88,7 @@ async fn a_lock_that_is_held_through_a_follower_survives_its_leaders() {
         let mut cluster = Cluster::start(subject(), 3).await;
         let holder = cluster.members[0].client();
         grant(&holder, 1, TTL).await;
-        let lock = |lease| LockRequest {
-            name: "lock".into(),
-            lease,
-        };
+        let lock = |lease| LockRequest { name: "lock".into(), lease };
         let mut locks = LockClient::new(holder.channel.clone());
         locks.lock(lock(1)).await.unwrap();
         let mut held = tokio::spawn(keep_alive(holder.clone(), 1, TTL));
@@ -150,11 +147,7 @@ async fn time_to_live_is_never_that_of_no_lease_after_an_election() {
         const TTL: i64 = 600;
         let cluster = Cluster::start(subject(), 3).await;
         grant(&cluster.members[0].client(), 1, TTL).await;
-        let put = pb::PutRequest {
-            key: "a".into(),
-            lease: 1,
-            ..Default::default()
-        };
+        let put = pb::PutRequest { key: "a".into(), lease: 1, ..Default::default() };
         let mut kv = cluster.members[0].client().kv;
         kv.put(put).await.unwrap();
         let stop = AtomicBool::new(false);
@@ -203,14 +196,9 @@ async fn put_many(client: &Client, keys: usize, lease: i64) {
                 lease,
                 ..Default::default()
             };
-            pb::RequestOp {
-                request: Some(pb::request_op::Request::RequestPut(put)),
-            }
+            pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }
         });
-        let txn = pb::TxnRequest {
-            success: puts.collect(),
-            ..Default::default()
-        };
+        let txn = pb::TxnRequest { success: puts.collect(), ..Default::default() };
         client.kv.clone().txn(txn).await.unwrap();
     }
 }

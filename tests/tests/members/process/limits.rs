@@ -22,19 +22,12 @@ struct WatchStream {
 impl WatchStream {
     async fn open(client: &Client) -> Result<Self, tonic::Status> {
         let (requests, receiver) = mpsc::channel(64);
-        let answers = client
-            .watch
-            .clone()
-            .watch(ReceiverStream::new(receiver))
-            .await?
-            .into_inner();
+        let answers = client.watch.clone().watch(ReceiverStream::new(receiver)).await?.into_inner();
         Ok(Self { requests, answers })
     }
 
     async fn ask(&mut self, union: RequestUnion) -> pb::WatchResponse {
-        let request = pb::WatchRequest {
-            request_union: Some(union),
-        };
+        let request = pb::WatchRequest { request_union: Some(union) };
         self.requests.send(request).await.unwrap();
         let answer = tokio::time::timeout(SOON, self.answers.next()).await;
         answer.expect("an answer in time").unwrap().unwrap()
@@ -42,11 +35,8 @@ impl WatchStream {
 
     /// Whether a watch was created; else why not.
     async fn create(&mut self, start_revision: i64) -> Result<i64, String> {
-        let create = pb::WatchCreateRequest {
-            key: "a".into(),
-            start_revision,
-            ..Default::default()
-        };
+        let create =
+            pb::WatchCreateRequest { key: "a".into(), start_revision, ..Default::default() };
         let answer = self.ask(RequestUnion::CreateRequest(create)).await;
         assert!(answer.created);
         match answer.canceled {
@@ -66,10 +56,8 @@ const REFUSED: &str = "rpc error: code = ResourceExhausted desc = etcdserver: to
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn watches_of_a_client_are_limited_over_all_its_streams() {
     within(async {
-        let member = MemberBuilder::new(Program::MetaStore)
-            .flag("--client-max-watches=3")
-            .start()
-            .await;
+        let member =
+            MemberBuilder::new(Program::MetaStore).flag("--client-max-watches=3").start().await;
         let mut one = WatchStream::open(&member.client()).await.unwrap();
         let mut other = WatchStream::open(&member.client()).await.unwrap();
         let first = one.create(0).await.unwrap();
@@ -105,10 +93,8 @@ async fn watches_of_a_client_are_limited_over_all_its_streams() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn streams_of_a_client_are_limited_and_calls_are_not() {
     within(async {
-        let member = MemberBuilder::new(Program::MetaStore)
-            .flag("--client-max-streams=2")
-            .start()
-            .await;
+        let member =
+            MemberBuilder::new(Program::MetaStore).flag("--client-max-streams=2").start().await;
         let client = member.client();
         let mut watch = WatchStream::open(&client).await.unwrap();
         watch.create(0).await.unwrap();
@@ -119,16 +105,10 @@ async fn streams_of_a_client_are_limited_and_calls_are_not() {
         };
         // The stream has begun when its headers are there; the server waits with them for nothing.
         let (sender, receiver) = mpsc::channel(1);
-        sender
-            .send(pb::LeaseKeepAliveRequest { id: 1 })
-            .await
-            .unwrap();
+        sender.send(pb::LeaseKeepAliveRequest { id: 1 }).await.unwrap();
         let mut lease = client.lease.clone();
-        let mut kept = lease
-            .lease_keep_alive(ReceiverStream::new(receiver))
-            .await
-            .unwrap()
-            .into_inner();
+        let mut kept =
+            lease.lease_keep_alive(ReceiverStream::new(receiver)).await.unwrap().into_inner();
         kept.next().await.unwrap().unwrap();
         let refused = keep_alive(&member.client()).await.unwrap_err();
         assert_eq!(refused.message(), "etcdserver: too many requests");
@@ -152,10 +132,7 @@ async fn streams_of_a_client_are_limited_and_calls_are_not() {
 
 async fn auth(member: &Member, path: &str, body: &str) -> serde_json::Value {
     let path = format!("/v3/{path}");
-    let answer = HttpRequest::new("POST", &path)
-        .body(body)
-        .send(&member.address())
-        .await;
+    let answer = HttpRequest::new("POST", &path).body(body).send(&member.address()).await;
     assert_eq!(answer.status, 200, "{path}: {}", answer.text());
     answer.json()
 }
@@ -186,10 +163,7 @@ async fn a_client_is_a_user_where_there_are_users() {
                 .body(r#"{"create_request":{"key":"YQ=="}}"#);
             let mut first = watch.open(&member.address()).await;
             let line = first.line().await.unwrap();
-            assert!(
-                line.contains("\"created\":true") && !line.contains("canceled"),
-                "{line}"
-            );
+            assert!(line.contains("\"created\":true") && !line.contains("canceled"), "{line}");
             let mut second = watch.open(&member.address()).await;
             let line = second.line().await.unwrap();
             assert!(line.contains("too many requests"), "{name}: {line}");
@@ -202,10 +176,8 @@ async fn a_client_is_a_user_where_there_are_users() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_large_list_waits_for_its_turn_and_is_whole() {
     within(async {
-        let member = MemberBuilder::new(Program::MetaStore)
-            .flag("--max-list-bytes=1048576")
-            .start()
-            .await;
+        let member =
+            MemberBuilder::new(Program::MetaStore).flag("--max-list-bytes=1048576").start().await;
         let client = member.client();
         for number in 0..40 {
             let value = vec![b'v'; 25_000];
@@ -213,11 +185,8 @@ async fn a_large_list_waits_for_its_turn_and_is_whole() {
         }
         let list = || {
             let mut kv = member.client().kv;
-            let request = pb::RangeRequest {
-                key: "k/".into(),
-                range_end: "k0".into(),
-                ..Default::default()
-            };
+            let request =
+                pb::RangeRequest { key: "k/".into(), range_end: "k0".into(), ..Default::default() };
             async move { kv.range(request).await }
         };
         let answers = futures::future::join_all((0..6).map(|_| list())).await;

@@ -22,12 +22,7 @@ async fn remove(cluster: &Cluster, through: usize, id: u64) {
     let client = cluster.members[through].client();
     eventually("the member is removed", CHANGE_LIMIT, || async {
         let request = pb::MemberRemoveRequest { id };
-        client
-            .cluster
-            .clone()
-            .member_remove(request)
-            .await
-            .map_err(|error| error.to_string())
+        client.cluster.clone().member_remove(request).await.map_err(|error| error.to_string())
     })
     .await;
 }
@@ -36,12 +31,7 @@ async fn promote(cluster: &Cluster, id: u64) {
     let client = cluster.members[0].client();
     eventually("the learner is promoted", CHANGE_LIMIT, || async {
         let request = pb::MemberPromoteRequest { id };
-        client
-            .cluster
-            .clone()
-            .member_promote(request)
-            .await
-            .map_err(|error| error.to_string())
+        client.cluster.clone().member_promote(request).await.map_err(|error| error.to_string())
     })
     .await;
 }
@@ -66,11 +56,7 @@ async fn a_cluster_grows_from_one_to_three_and_back_under_load() {
 
         let members = cluster.members[0].client().members().await.unwrap();
         assert_eq!(members.len(), 3);
-        assert!(
-            members
-                .iter()
-                .all(|member| !member.is_learner && !member.name.is_empty())
-        );
+        assert!(members.iter().all(|member| !member.is_learner && !member.name.is_empty()));
 
         for (index, id) in added {
             remove(&cluster, 0, id).await;
@@ -78,8 +64,7 @@ async fn a_cluster_grows_from_one_to_three_and_back_under_load() {
                 .wait_for_exit("it was removed from the cluster", CHANGE_LIMIT)
                 .await;
             eprintln!("the removed member ended with {status}");
-            load.progress(SOME_WRITES, "the smaller cluster works")
-                .await;
+            load.progress(SOME_WRITES, "the smaller cluster works").await;
             let left = ids(&cluster.members[0].client().members().await.unwrap());
             assert!(!left.contains(&id));
         }
@@ -94,14 +79,7 @@ async fn a_removed_member_never_comes_back() {
         let mut cluster = Cluster::start(subject(), 3).await;
         cluster.members[0].client().put("a", "1").await.unwrap();
         let victim = (cluster.leader().await + 1) % 3;
-        let id = cluster.members[victim]
-            .client()
-            .status()
-            .await
-            .unwrap()
-            .header
-            .unwrap()
-            .member_id;
+        let id = cluster.members[victim].client().status().await.unwrap().header.unwrap().member_id;
         let other = (victim + 1) % 3;
         cluster.members[victim].kill();
         remove(&cluster, other, id).await;
@@ -109,17 +87,13 @@ async fn a_removed_member_never_comes_back() {
         // It ends by itself, or serves nothing but its own old state; in no case does it join again.
         cluster.members[victim].respawn();
         let client = cluster.members[victim].client();
-        let told = eventually(
-            "the removed member ends or is refused",
-            CHANGE_LIMIT,
-            || async {
-                match tokio::time::timeout(Duration::from_secs(1), client.put("a", "2")).await {
-                    Ok(Ok(revision)) => panic!("a removed member wrote revision {revision}"),
-                    Ok(Err(error)) => Ok(error.to_string()),
-                    Err(_) => Err("hangs".to_owned()),
-                }
-            },
-        )
+        let told = eventually("the removed member ends or is refused", CHANGE_LIMIT, || async {
+            match tokio::time::timeout(Duration::from_secs(1), client.put("a", "2")).await {
+                Ok(Ok(revision)) => panic!("a removed member wrote revision {revision}"),
+                Ok(Err(error)) => Ok(error.to_string()),
+                Err(_) => Err("hangs".to_owned()),
+            }
+        })
         .await;
         eprintln!("a removed member says: {told}");
         let status = cluster.members[victim]
@@ -128,15 +102,7 @@ async fn a_removed_member_never_comes_back() {
         assert_eq!(status.code(), Some(1), "a start that failed");
         let (pair, _) = cluster.members[other].client().get("a").await.unwrap();
         assert_eq!(pair.unwrap().value, "1");
-        assert_eq!(
-            cluster.members[other]
-                .client()
-                .members()
-                .await
-                .unwrap()
-                .len(),
-            2
-        );
+        assert_eq!(cluster.members[other].client().members().await.unwrap().len(), 2);
     })
     .await;
 }
@@ -177,10 +143,7 @@ async fn member_and_cluster_ids_are_etcds() {
         let own = own.program(subject()).data_folder_name("own-data");
         let member: Member = own.start().await;
         let got = member.client().status().await.unwrap().header.unwrap();
-        assert_eq!(
-            (got.cluster_id, got.member_id),
-            (wanted.cluster_id, wanted.member_id)
-        );
+        assert_eq!((got.cluster_id, got.member_id), (wanted.cluster_id, wanted.member_id));
         assert_eq!(member.client().members().await.unwrap(), members);
     })
     .await;
@@ -204,9 +167,7 @@ async fn a_member_that_does_not_know_yet_who_it_is_lets_nobody_wait() {
 
         let mut connection = tokio::net::TcpStream::connect(peer_address).await.unwrap();
         let answer = tokio::time::timeout(deadline(Duration::from_secs(2)), async {
-            connection
-                .write_all(b"GET /members HTTP/1.1\r\n\r\n")
-                .await?;
+            connection.write_all(b"GET /members HTTP/1.1\r\n\r\n").await?;
             connection.read(&mut [0; 100]).await
         });
         let answer = answer.await.expect("the connection ends");
@@ -312,10 +273,7 @@ async fn a_second_voter_is_added_before_it_runs() {
             client.put("before", "1").await.unwrap();
             let builder = MemberBuilder::new(program).name("m1");
             let add = |url: String| {
-                let request = pb::MemberAddRequest {
-                    peer_ur_ls: vec![url],
-                    is_learner: false,
-                };
+                let request = pb::MemberAddRequest { peer_ur_ls: vec![url], is_learner: false };
                 let mut members = client.cluster.clone();
                 async move { members.member_add(request).await }
             };
@@ -341,10 +299,7 @@ async fn a_second_voter_is_added_before_it_runs() {
             cluster.members.push(builder.joining(all).start().await);
             let second = cluster.members[1].client();
             eventually("both members write and read", CHANGE_LIMIT, || async {
-                second
-                    .put("a", "1")
-                    .await
-                    .map_err(|error| error.to_string())?;
+                second.put("a", "1").await.map_err(|error| error.to_string())?;
                 let (pair, _) = client.get("a").await.map_err(|error| error.to_string())?;
                 pair.map(drop).ok_or("it is not there".to_owned())
             })
@@ -359,16 +314,10 @@ async fn a_second_voter_is_added_before_it_runs() {
             cluster.members[1].kill();
             let put = client.put("alone", "1");
             let alone = tokio::time::timeout(deadline(Duration::from_secs(3)), put).await;
-            assert!(
-                !matches!(alone, Ok(Ok(_))),
-                "{program:?} needs no second vote"
-            );
+            assert!(!matches!(alone, Ok(Ok(_))), "{program:?} needs no second vote");
             cluster.members[1].restart().await;
             eventually("both work again", CHANGE_LIMIT, || async {
-                client
-                    .put("a", "2")
-                    .await
-                    .map_err(|error| error.to_string())
+                client.put("a", "2").await.map_err(|error| error.to_string())
             })
             .await;
         }
@@ -389,10 +338,7 @@ async fn a_voter_is_added_while_another_is_down() {
             let (index, _) = cluster.add_member(false).await;
             let client = cluster.members[index].client();
             eventually("three of four work", CHANGE_LIMIT, || async {
-                client
-                    .put("a", "1")
-                    .await
-                    .map_err(|error| error.to_string())
+                client.put("a", "1").await.map_err(|error| error.to_string())
             })
             .await;
             cluster.members[down].restart().await;
@@ -414,10 +360,8 @@ async fn a_joining_member_is_who_the_initial_cluster_says() {
                 .name("joining")
                 .flag("--initial-advertise-peer-urls=http://127.0.0.1:1");
             let client = cluster.members[0].client();
-            let request = pb::MemberAddRequest {
-                peer_ur_ls: vec![builder.peer_url()],
-                is_learner: true,
-            };
+            let request =
+                pb::MemberAddRequest { peer_ur_ls: vec![builder.peer_url()], is_learner: true };
             let answer = eventually("the learner is added", CHANGE_LIMIT, || async {
                 let mut members = client.cluster.clone();
                 let answer = members.member_add(request.clone()).await;
@@ -488,10 +432,7 @@ const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Adds a voter that is never started.
 async fn add(client: &Client, peer_url: String) -> Result<pb::MemberAddResponse, Status> {
-    let request = pb::MemberAddRequest {
-        peer_ur_ls: vec![peer_url],
-        is_learner: false,
-    };
+    let request = pb::MemberAddRequest { peer_ur_ls: vec![peer_url], is_learner: false };
     let answer = client.cluster.clone().member_add(request).await?;
     Ok(answer.into_inner())
 }
@@ -559,10 +500,8 @@ async fn a_cluster_grows_by_a_member_each_five_seconds() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_of_members_succeeds_although_its_answer_is_lost() {
     within(async {
-        let options = ClusterOptions {
-            link: Some(Link::default()),
-            ..ClusterOptions::new(subject())
-        };
+        let options =
+            ClusterOptions { link: Some(Link::default()), ..ClusterOptions::new(subject()) };
         let cluster = Cluster::start_as(options, 3).await;
         let leader = cluster.leader().await;
         let members = &cluster.members;
@@ -570,19 +509,15 @@ async fn a_change_of_members_succeeds_although_its_answer_is_lost() {
         let count = |wanted: usize| {
             let told = told.clone();
             async move {
-                eventually(
-                    "the leader has changed the members",
-                    CHANGE_LIMIT,
-                    || async {
-                        let request = pb::MemberListRequest::default();
-                        let listed = told.cluster.clone().member_list(request).await;
-                        let found = listed.map_err(|error| error.to_string())?.into_inner();
-                        match found.members.len() == wanted {
-                            true => Ok(()),
-                            false => Err(format!("{} members", found.members.len())),
-                        }
-                    },
-                )
+                eventually("the leader has changed the members", CHANGE_LIMIT, || async {
+                    let request = pb::MemberListRequest::default();
+                    let listed = told.cluster.clone().member_list(request).await;
+                    let found = listed.map_err(|error| error.to_string())?.into_inner();
+                    match found.members.len() == wanted {
+                        true => Ok(()),
+                        false => Err(format!("{} members", found.members.len())),
+                    }
+                })
                 .await;
             }
         };

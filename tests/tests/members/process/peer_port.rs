@@ -73,11 +73,7 @@ impl Stranger {
         let mut body = BytesMut::new();
         body.put_u64(term);
         body.put_slice(command);
-        self.ask(&CallRequest {
-            id: 1,
-            method: PROPOSE,
-            body: body.freeze(),
-        })
+        self.ask(&CallRequest { id: 1, method: PROPOSE, body: body.freeze() })
     }
 }
 
@@ -94,19 +90,11 @@ async fn a_proposal_that_no_member_could_apply_does_not_reach_the_log() {
             })),
             ..Default::default()
         };
-        let for_another_keyspace = Command {
-            keyspace: 7,
-            ..put.clone()
-        };
+        let for_another_keyspace = Command { keyspace: 7, ..put.clone() };
         // Field 59: a request of a version to come.
         let unknown = [0xda, 0x03, 0x00];
         let mut stranger = Stranger::greet(&member, Channel::Application).await;
-        for command in [
-            &[0xff][..],
-            &for_another_keyspace.encode_to_vec(),
-            &unknown,
-            &[],
-        ] {
+        for command in [&[0xff][..], &for_another_keyspace.encode_to_vec(), &unknown, &[]] {
             let answer = stranger.propose(term, command).result;
             let refused = matches!(answer, Some(peer_answer::Error(_)));
             assert!(refused, "{command:?}: {answer:?}");
@@ -131,15 +119,11 @@ async fn silent_connections_do_not_keep_members_out() {
         client.put("a", "1").await.unwrap();
         let process = Pid::from_raw(member.process_id().unwrap().try_into().unwrap());
         for files_max in [current, Some(FILES_MAX)] {
-            let limit = Rlimit {
-                current: files_max,
-                maximum: files_max,
-            };
+            let limit = Rlimit { current: files_max, maximum: files_max };
             prlimit(process, Resource::Nofile, limit).unwrap();
             let address = member.builder().peer_address();
-            let silent: Vec<_> = (0..SILENT_CONNECTIONS)
-                .map(|_| TcpStream::connect(&address).unwrap())
-                .collect();
+            let silent: Vec<_> =
+                (0..SILENT_CONNECTIONS).map(|_| TcpStream::connect(&address).unwrap()).collect();
             let started = Instant::now();
             Stranger::greet_as_told_by(&client, &member, Channel::Control).await;
             let took = started.elapsed();

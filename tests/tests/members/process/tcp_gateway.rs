@@ -59,15 +59,7 @@ fn a_gateway_without_sense_is_refused() {
             (&["gateway", "start", "--no-such-flag"], 1),
             (&["gateway", "start", "--endpoints=nonsense"], 1),
             (&["gateway", "start", "--listen-addr=nonsense"], 1),
-            (
-                &[
-                    "gateway",
-                    "start",
-                    "--listen-addr=127.0.0.1:9",
-                    "--endpoints=127.0.0.1:9",
-                ],
-                1,
-            ),
+            (&["gateway", "start", "--listen-addr=127.0.0.1:9", "--endpoints=127.0.0.1:9"], 1),
         ] {
             let output = Command::new(program.path()).args(arguments).output();
             let code = output.unwrap().status.code();

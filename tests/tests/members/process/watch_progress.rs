@@ -10,10 +10,7 @@ use super::within;
 /// A watch of `/pods/` as an API server has it.
 async fn watch(
     client: &Client,
-) -> (
-    mpsc::UnboundedSender<pb::WatchRequest>,
-    tonic::Streaming<pb::WatchResponse>,
-) {
+) -> (mpsc::UnboundedSender<pb::WatchRequest>, tonic::Streaming<pb::WatchResponse>) {
     let (requests, receiver) = mpsc::unbounded_channel();
     let create = pb::WatchCreateRequest {
         key: "/pods/".into(),
@@ -57,10 +54,7 @@ async fn other_reads_are_not_followed_by_progress() {
     within(async {
         for is_enabled in [true, false] {
             let flag = format!("--enable-early-watch-progress={is_enabled}");
-            let member = MemberBuilder::new(Program::MetaStore)
-                .flag(flag)
-                .start()
-                .await;
+            let member = MemberBuilder::new(Program::MetaStore).flag(flag).start().await;
             let (client, other) = (member.client(), member.client());
             let (_requests, mut watch) = watch(&client).await;
             other.put("/nodes/a", "").await.unwrap();

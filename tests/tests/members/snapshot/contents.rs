@@ -13,12 +13,7 @@ async fn put(client: &Client, key: String, value: Bytes, lease: i64) {
     client
         .kv
         .clone()
-        .put(pb::PutRequest {
-            key: key.into(),
-            value,
-            lease,
-            ..Default::default()
-        })
+        .put(pb::PutRequest { key: key.into(), value, lease, ..Default::default() })
         .await
         .unwrap();
 }
@@ -37,24 +32,11 @@ async fn delete(client: &Client, key: &str, range_end: &str) {
 }
 
 async fn grant(client: &Client, id: i64, ttl: i64) {
-    client
-        .lease
-        .clone()
-        .lease_grant(pb::LeaseGrantRequest { id, ttl })
-        .await
-        .unwrap();
+    client.lease.clone().lease_grant(pb::LeaseGrantRequest { id, ttl }).await.unwrap();
 }
 
 async fn compact(client: &Client, revision: i64) {
-    client
-        .kv
-        .clone()
-        .compact(pb::CompactionRequest {
-            revision,
-            physical: true,
-        })
-        .await
-        .unwrap();
+    client.kv.clone().compact(pb::CompactionRequest { revision, physical: true }).await.unwrap();
 }
 
 /// Writes, overwrites, deletes, attaches, compacts; leaves history before and behind the compaction.
@@ -65,13 +47,7 @@ pub async fn fill(client: &Client) {
         let value = Bytes::from(vec![b'v'; number as usize * 7 % 500]);
         put(client, format!("key/{:03}", number % 200), value, 0).await;
     }
-    put(
-        client,
-        "large".into(),
-        vec![b'x'; LARGE_VALUE_BYTES].into(),
-        0,
-    )
-    .await;
+    put(client, "large".into(), vec![b'x'; LARGE_VALUE_BYTES].into(), 0).await;
     put(client, "leased/a".into(), "1".into(), 7).await;
     put(client, "leased/b".into(), "2".into(), 7).await;
     put(client, "leased/c".into(), "3".into(), i64::MAX).await;

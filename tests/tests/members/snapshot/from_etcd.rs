@@ -17,10 +17,7 @@ async fn filled_etcd() -> Member {
 }
 
 fn ours_on(builder: MemberBuilder, data: &Path, engine: &str) -> MemberBuilder {
-    builder
-        .program(Program::MetaStore)
-        .data_folder(data)
-        .flag(format!("--engine={engine}"))
+    builder.program(Program::MetaStore).data_folder(data).flag(format!("--engine={engine}"))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -66,10 +63,7 @@ async fn a_log_directory_of_its_own_is_taken_over_too() {
         let (data, log) = (folder.path("data"), folder.path("log"));
         let wal_dir = format!("--wal-dir={}", text(&log));
         restore(&tool("etcdutl"), &file, &builder, &data, &[&wal_dir]);
-        let mut ours = ours_on(builder, &data, "rocksdb")
-            .flag(wal_dir)
-            .start()
-            .await;
+        let mut ours = ours_on(builder, &data, "rocksdb").flag(wal_dir).start().await;
         assert_eq!(Digest::of(&ours.client()).await, expected);
         ours.kill();
         ours.restart().await;
@@ -95,10 +89,7 @@ async fn three_members_start_from_one_snapshot() {
             .iter()
             .map(|builder| (builder.member_name().to_owned(), builder.peer_url()))
             .collect();
-        let cluster: Vec<_> = all
-            .iter()
-            .map(|(name, url)| format!("{name}={url}"))
-            .collect();
+        let cluster: Vec<_> = all.iter().map(|(name, url)| format!("{name}={url}")).collect();
         let cluster = format!("--initial-cluster={}", cluster.join(","));
         let mut members = Vec::new();
         for (number, builder) in builders.into_iter().enumerate() {
@@ -109,12 +100,7 @@ async fn three_members_start_from_one_snapshot() {
                 _ => tool("etcdutl"),
             };
             restore(&program, &file, &builder, &data, &[&cluster]);
-            members.push(
-                builder
-                    .data_folder(&data)
-                    .initial_cluster(all.clone())
-                    .spawn(),
-            );
+            members.push(builder.data_folder(&data).initial_cluster(all.clone()).spawn());
         }
         for member in &mut members {
             member.ready().await;
@@ -125,11 +111,7 @@ async fn three_members_start_from_one_snapshot() {
         let revision = members[0].client().put("after", "restore").await.unwrap();
         assert_eq!(revision, expected.revision + 1);
         members[1].kill();
-        members[0]
-            .client()
-            .put("after", "two members")
-            .await
-            .unwrap();
+        members[0].client().put("after", "two members").await.unwrap();
         members[1].restart().await;
         let after = Digest::of(&members[0].client()).await;
         for member in &members {
@@ -156,10 +138,7 @@ async fn a_killed_member_of_etcd_goes_on_as_ours() {
             let mut etcd = filled_etcd().await;
             // The last writes are in etcd's log and most likely not in its database.
             for number in 0..20 {
-                etcd.client()
-                    .put(format!("late/{number}"), "value")
-                    .await
-                    .unwrap();
+                etcd.client().put(format!("late/{number}"), "value").await.unwrap();
             }
             let expected = Digest::of(&etcd.client()).await;
             let ids = etcd.client().status().await.unwrap().header.unwrap();
@@ -171,10 +150,7 @@ async fn a_killed_member_of_etcd_goes_on_as_ours() {
             let header = ours.client().status().await.unwrap().header.unwrap();
             assert_eq!(header.member_id, ids.member_id);
             assert_eq!(header.cluster_id, ids.cluster_id);
-            assert!(
-                header.raft_term > ids.raft_term,
-                "a new election, a new term"
-            );
+            assert!(header.raft_term > ids.raft_term, "a new election, a new term");
             ours.assert_log_is_clean();
         }
     })
@@ -226,17 +202,9 @@ async fn migrate_copies_a_stopped_member_of_etcd() {
         let data = folder.path("ours");
         run(
             &metastoreutl(),
-            &[
-                "migrate",
-                "--from-etcd",
-                text(etcd.data_folder()),
-                "--data-dir",
-                text(&data),
-            ],
+            &["migrate", "--from-etcd", text(etcd.data_folder()), "--data-dir", text(&data)],
         );
-        let ours = ours_on(etcd.builder().clone(), &data, "rocksdb")
-            .start()
-            .await;
+        let ours = ours_on(etcd.builder().clone(), &data, "rocksdb").start().await;
         assert_eq!(Digest::of(&ours.client()).await, expected);
         drop(ours);
         // The source is as it was.
@@ -244,13 +212,7 @@ async fn migrate_copies_a_stopped_member_of_etcd() {
         assert_eq!(Digest::of(&etcd.client()).await, expected);
         let again = try_run(
             &metastoreutl(),
-            &[
-                "migrate",
-                "--from-etcd",
-                text(etcd.data_folder()),
-                "--data-dir",
-                text(&data),
-            ],
+            &["migrate", "--from-etcd", text(etcd.data_folder()), "--data-dir", text(&data)],
         );
         assert!(!again.success);
         assert!(again.stderr.contains("not empty"), "{}", again.stderr);
@@ -287,17 +249,13 @@ async fn a_killed_cluster_of_etcd_goes_on_as_ours() {
         for member in &ours {
             let client = member.client();
             let expected = &expected;
-            eventually(
-                "the member has everything",
-                Duration::from_secs(30),
-                || async {
-                    let digest = Digest::of(&client).await;
-                    match digest == *expected {
-                        true => Ok(()),
-                        false => Err(format!("{digest:?}, expected {expected:?}")),
-                    }
-                },
-            )
+            eventually("the member has everything", Duration::from_secs(30), || async {
+                let digest = Digest::of(&client).await;
+                match digest == *expected {
+                    true => Ok(()),
+                    false => Err(format!("{digest:?}, expected {expected:?}")),
+                }
+            })
             .await;
             member.assert_log_is_clean();
         }

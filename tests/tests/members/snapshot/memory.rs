@@ -68,9 +68,8 @@ impl MemoryWatch {
 }
 
 fn snapshot_bytes() -> usize {
-    std::env::var("METASTORE_SNAPSHOT_BYTES").map_or(BYTES_DEFAULT, |text| {
-        text.parse().expect("a number of bytes")
-    })
+    std::env::var("METASTORE_SNAPSHOT_BYTES")
+        .map_or(BYTES_DEFAULT, |text| text.parse().expect("a number of bytes"))
 }
 
 async fn fill(client: &Client, bytes: usize) {
@@ -78,17 +77,12 @@ async fn fill(client: &Client, bytes: usize) {
     for number in 0..bytes / VALUE_BYTES {
         // Noise, so that nothing can be compressed away.
         let value: Vec<u8> = std::iter::repeat_with(|| {
-            state = state
-                .wrapping_mul(6364136223846793005)
-                .wrapping_add(1442695040888963407);
+            state = state.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
             (state >> 56) as u8
         })
         .take(VALUE_BYTES)
         .collect();
-        client
-            .put(format!("noise/{number:06}"), Bytes::from(value))
-            .await
-            .unwrap();
+        client.put(format!("noise/{number:06}"), Bytes::from(value)).await.unwrap();
     }
 }
 
@@ -168,10 +162,7 @@ async fn taking_over_a_snapshot_of_etcd_needs_little_memory() {
             "a member took {bytes} bytes over in {took:?}, with {most} bytes of memory at most"
         );
         assert_eq!(digest, expected);
-        assert!(
-            most < READER_BYTES_MAX,
-            "the member took {most} bytes of memory"
-        );
+        assert!(most < READER_BYTES_MAX, "the member took {most} bytes of memory");
         drop(ours);
 
         let builder = MemberBuilder::new(Program::MetaStore);
@@ -189,20 +180,14 @@ async fn taking_over_a_snapshot_of_etcd_needs_little_memory() {
             .spawn()
             .unwrap();
         let memory = MemoryWatch::start(restoring.id());
-        let status = tokio::task::spawn_blocking(move || restoring.wait())
-            .await
-            .unwrap()
-            .unwrap();
+        let status = tokio::task::spawn_blocking(move || restoring.wait()).await.unwrap().unwrap();
         let took = started.elapsed();
         let most = memory.finish();
         println!(
             "metastoreutl restored {bytes} bytes in {took:?}, with {most} bytes of memory at most"
         );
         assert!(status.success());
-        assert!(
-            most < READER_BYTES_MAX,
-            "metastoreutl took {most} bytes of memory"
-        );
+        assert!(most < READER_BYTES_MAX, "metastoreutl took {most} bytes of memory");
         let ours = builder.data_folder(&data).start().await;
         assert_eq!(Digest::of(&ours.client()).await, expected);
     })
@@ -215,20 +200,12 @@ async fn an_export_ends_when_its_client_leaves() {
         let member = our_member("rocksdb").await;
         let client = member.client();
         fill(&client, 16 << 20).await;
-        let mut stream = client
-            .maintenance
-            .clone()
-            .snapshot(pb::SnapshotRequest {})
-            .await
-            .unwrap()
-            .into_inner();
+        let mut stream =
+            client.maintenance.clone().snapshot(pb::SnapshotRequest {}).await.unwrap().into_inner();
         stream.message().await.unwrap().expect("a first message");
         drop(stream);
         eventually("the member notices", Duration::from_secs(20), || async {
-            match member
-                .log()
-                .contains("the client left before it had the whole")
-            {
+            match member.log().contains("the client left before it had the whole") {
                 true => Ok(()),
                 false => Err("nothing is logged".to_owned()),
             }

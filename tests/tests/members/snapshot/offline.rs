@@ -45,10 +45,8 @@ async fn status_and_hash_are_printed_as_by_etcdutl() {
         assert_eq!(hash["hashRevision"], expected.revision);
         for format in ["protobuf", "nonsense"] {
             let arguments = ["snapshot", "status", text(&file), "--write-out", format];
-            let (ours, theirs) = (
-                try_run(&metastoreutl(), &arguments),
-                try_run(&tool("etcdutl"), &arguments),
-            );
+            let (ours, theirs) =
+                (try_run(&metastoreutl(), &arguments), try_run(&tool("etcdutl"), &arguments));
             assert_eq!(ours.stderr, theirs.stderr);
             assert!(!ours.success && !theirs.success);
         }
@@ -86,10 +84,8 @@ async fn a_raised_revision_is_the_one_that_etcdutl_makes() {
             restored.restart().await;
             assert_eq!(Digest::of(&restored.client()).await, expected, "{engine}");
         }
-        let alone = try_run(
-            &metastoreutl(),
-            &["snapshot", "restore", text(&file), "--bump-revision=1"],
-        );
+        let alone =
+            try_run(&metastoreutl(), &["snapshot", "restore", text(&file), "--bump-revision=1"]);
         assert!(!alone.success);
         assert!(alone.stderr.contains("--mark-compacted required"));
     })
@@ -181,14 +177,7 @@ async fn damaged_snapshots_are_refused_in_plain_words() {
         let restored = |more: &str| {
             try_run(
                 &metastoreutl(),
-                &[
-                    "snapshot",
-                    "restore",
-                    text(&damaged),
-                    "--data-dir",
-                    text(&data),
-                    more,
-                ],
+                &["snapshot", "restore", text(&damaged), "--data-dir", text(&data), more],
             )
         };
         // A flipped bit, a missing end, a missing digest, another file.
@@ -197,10 +186,7 @@ async fn damaged_snapshots_are_refused_in_plain_words() {
         for (bytes, expected) in [
             (flipped, "expected sha256"),
             (intact[..intact.len() / 2].to_vec(), "snapshot missing hash"),
-            (
-                intact[..intact.len() - 32].to_vec(),
-                "snapshot missing hash",
-            ),
+            (intact[..intact.len() - 32].to_vec(), "snapshot missing hash"),
             (b"hello".to_vec(), "snapshot missing hash"),
         ] {
             std::fs::write(&damaged, bytes).unwrap();
@@ -228,10 +214,7 @@ async fn damaged_snapshots_are_refused_in_plain_words() {
         std::fs::write(&database, &bytes[..3 * 4096]).unwrap();
         let (status, log) = builder.data_folder(&data).run_to_end().await;
         assert!(!status.success());
-        assert!(
-            log.contains("cannot import the data directory of etcd"),
-            "{log}"
-        );
+        assert!(log.contains("cannot import the data directory of etcd"), "{log}");
         assert!(database.is_file());
         assert!(!data.join("member/identity.json").exists());
     })
@@ -319,9 +302,7 @@ fn data_bytes_below(folder: &std::path::Path) -> u64 {
         .filter(|entry| {
             let name = entry.file_name();
             let name = name.to_string_lossy();
-            !["LOG", "MANIFEST", "OPTIONS"]
-                .iter()
-                .any(|own| name.starts_with(own))
+            !["LOG", "MANIFEST", "OPTIONS"].iter().any(|own| name.starts_with(own))
         })
         .map(|entry| match entry.metadata().unwrap() {
             metadata if metadata.is_dir() => data_bytes_below(&entry.path()),

@@ -46,9 +46,7 @@ fn port_of(urls: &[String]) -> u16 {
 
 fn strings(value: &Value) -> Vec<String> {
     let items = value.as_array().into_iter().flatten();
-    items
-        .map(|item| item.as_str().unwrap().to_owned())
-        .collect()
+    items.map(|item| item.as_str().unwrap().to_owned()).collect()
 }
 
 impl Packed {
@@ -63,15 +61,8 @@ impl Packed {
         let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/members/snapshot/older-etcd");
         let file = tests.join(format!("{state}.tar.gz"));
         let directory = format!("--directory={}", text(&folder.path("")));
-        run(
-            Path::new("tar"),
-            &["--extract", "--gzip", "--file", text(&file), &directory],
-        );
-        Self {
-            folder,
-            engine,
-            _ports: ports,
-        }
+        run(Path::new("tar"), &["--extract", "--gzip", "--file", text(&file), &directory]);
+        Self { folder, engine, _ports: ports }
     }
 
     fn answer(&self, name: &str) -> Value {
@@ -112,10 +103,7 @@ impl Packed {
         // the other members must count as a quorum.
         let (late, early) = match listed.len() {
             1 => (None, listed.iter().collect::<Vec<_>>()),
-            _ => (
-                listed.last(),
-                listed.iter().take(listed.len() - 1).collect(),
-            ),
+            _ => (listed.last(), listed.iter().take(listed.len() - 1).collect()),
         };
         let mut members: Vec<_> = early.into_iter().map(|member| self.spawn(member)).collect();
         for member in &mut members {
@@ -153,18 +141,11 @@ impl Packed {
                 if found != *listed {
                     return Err(format!("members {found:?}, in etcd {listed:?}"));
                 }
-                let found = client
-                    .hash_kv(revision)
-                    .await
-                    .map_err(|error| error.to_string())?;
+                let found = client.hash_kv(revision).await.map_err(|error| error.to_string())?;
                 let header = found.header.unwrap();
                 for (what, found, expected) in [
                     ("hash", u64::from(found.hash), &hash["hash"]),
-                    (
-                        "revision",
-                        header.revision as u64,
-                        &hash["header"]["revision"],
-                    ),
+                    ("revision", header.revision as u64, &hash["header"]["revision"]),
                     ("cluster", header.cluster_id, &hash["header"]["cluster_id"]),
                 ] {
                     if Some(found) != expected.as_u64() {
@@ -177,10 +158,7 @@ impl Packed {
             let mut lease_client = client.lease.clone();
             let found = lease_client.lease_leases(pb::LeaseLeasesRequest {}).await;
             let found = found.unwrap().into_inner().leases;
-            assert_eq!(
-                found.iter().map(|lease| lease.id).collect::<Vec<_>>(),
-                leases
-            );
+            assert_eq!(found.iter().map(|lease| lease.id).collect::<Vec<_>>(), leases);
             for kind in ["user", "role"] {
                 let endpoints = format!("--endpoints={}", member.endpoint());
                 let found = run(&tool("etcdctl"), &[&endpoints, kind, "list"]);
@@ -195,10 +173,7 @@ impl Packed {
 async fn list(client: &Client) -> Result<BTreeSet<Listed>, String> {
     let request = pb::MemberListRequest { linearizable: true };
     let answer = client.cluster.clone().member_list(request).await;
-    let members = answer
-        .map_err(|error| error.to_string())?
-        .into_inner()
-        .members;
+    let members = answer.map_err(|error| error.to_string())?.into_inner().members;
     Ok(members
         .into_iter()
         .map(|member| Listed {
@@ -216,9 +191,7 @@ async fn list(client: &Client) -> Result<BTreeSet<Listed>, String> {
 #[ignore = "needs programs of others"]
 async fn clusters_that_were_killed_soon_after_their_first_start_go_on() {
     within(async {
-        for (version, engine) in ["3.4", "3.5", "3.6"]
-            .into_iter()
-            .zip(ENGINES.into_iter().cycle())
+        for (version, engine) in ["3.4", "3.5", "3.6"].into_iter().zip(ENGINES.into_iter().cycle())
         {
             let packed = Packed::open(&format!("first-start-{version}"), engine).await;
             packed.take_over().await;
@@ -233,9 +206,7 @@ async fn members_that_were_killed_before_their_first_entry_start_as_new() {
     within(async {
         let packed = Packed::open("first-start-3.5", "rocksdb").await;
         std::fs::remove_dir_all(packed.folder.path("m0/member/wal")).unwrap();
-        let log = packed
-            .folder
-            .path("m1/member/wal/0000000000000000-0000000000000000.wal");
+        let log = packed.folder.path("m1/member/wal/0000000000000000-0000000000000000.wal");
         let mut bytes = std::fs::read(&log).unwrap();
         // Three records say whose log it is. Each begins with its length; the last byte is for padding.
         let mut end = 0;
@@ -265,9 +236,7 @@ async fn members_that_were_killed_before_their_first_entry_start_as_new() {
 #[ignore = "needs programs of others"]
 async fn clusters_whose_members_changed_go_on_with_the_same_members() {
     within(async {
-        for (version, engine) in ["3.4", "3.5", "3.6"]
-            .into_iter()
-            .zip(ENGINES.into_iter().cycle())
+        for (version, engine) in ["3.4", "3.5", "3.6"].into_iter().zip(ENGINES.into_iter().cycle())
         {
             let packed = Packed::open(&format!("life-{version}"), engine).await;
             let members = packed.take_over().await;
@@ -297,9 +266,7 @@ async fn clusters_whose_members_changed_go_on_with_the_same_members() {
 #[ignore = "needs programs of others"]
 async fn members_that_were_restored_from_a_snapshot_go_on() {
     within(async {
-        for (version, engine) in ["3.4", "3.5", "3.6"]
-            .into_iter()
-            .zip(ENGINES.into_iter().cycle())
+        for (version, engine) in ["3.4", "3.5", "3.6"].into_iter().zip(ENGINES.into_iter().cycle())
         {
             let packed = Packed::open(&format!("restored-{version}"), engine).await;
             packed.take_over().await;
@@ -325,9 +292,7 @@ async fn a_cluster_that_was_upgraded_from_version_to_version_goes_on() {
 async fn a_torn_log_and_a_database_that_had_just_arrived_are_taken_over() {
     within(async {
         let packed = Packed::open("life-3.5", "rocksdb").await;
-        let log = packed
-            .folder
-            .path("m2/member/wal/0000000000000000-0000000000000000.wal");
+        let log = packed.folder.path("m2/member/wal/0000000000000000-0000000000000000.wal");
         let mut bytes = std::fs::read(&log).unwrap();
         let end = bytes.iter().rposition(|byte| *byte != 0).unwrap();
         // A disk writes whole sectors.
@@ -358,10 +323,7 @@ async fn a_snapshot_of_a_cluster_that_forgot_promotions_names_its_voters() {
         let inspected: Value = serde_json::from_str(&inspected).unwrap();
         let members = inspected["members"].as_array().unwrap();
         assert_eq!(members.len(), 3, "{inspected}");
-        assert!(
-            members.iter().all(|member| member["isLearner"] == false),
-            "{inspected}"
-        );
+        assert!(members.iter().all(|member| member["isLearner"] == false), "{inspected}");
 
         let builder = MemberBuilder::new(Program::MetaStore);
         let data = packed.folder.path("restored");

@@ -30,10 +30,7 @@ async fn messages(member: &Member) -> Vec<pb::SnapshotResponse> {
 #[ignore = "needs programs of others"]
 async fn messages_are_cut_and_counted_as_etcds() {
     within(async {
-        for member in [
-            Member::start(Program::Etcd).await,
-            our_member("rocksdb").await,
-        ] {
+        for member in [Member::start(Program::Etcd).await, our_member("rocksdb").await] {
             contents::fill(&member.client()).await;
             let messages = messages(&member).await;
             let (digest, chunks) = messages.split_last().unwrap();
@@ -43,10 +40,7 @@ async fn messages_are_cut_and_counted_as_etcds() {
             for (number, message) in chunks.iter().enumerate() {
                 sent += message.blob.len();
                 let last = number + 1 == chunks.len();
-                assert!(
-                    last || message.blob.len() == CHUNK_BYTES,
-                    "message {number}"
-                );
+                assert!(last || message.blob.len() == CHUNK_BYTES, "message {number}");
                 assert_eq!(message.remaining_bytes, (total - sent) as u64);
                 assert_eq!(message.version, "3.7.0");
                 assert!(message.header.is_none());
@@ -68,26 +62,19 @@ async fn every_member_gives_a_snapshot_also_without_a_quorum() {
         let folder = Folder::new();
         for member in &cluster.members {
             let client = member.client();
-            eventually(
-                "the member has applied the put",
-                Duration::from_secs(20),
-                || async {
-                    match client.get_serializable("a").await {
-                        Ok((_, seen)) if seen >= revision => Ok(()),
-                        other => Err(format!("{other:?}")),
-                    }
-                },
-            )
+            eventually("the member has applied the put", Duration::from_secs(20), || async {
+                match client.get_serializable("a").await {
+                    Ok((_, seen)) if seen >= revision => Ok(()),
+                    other => Err(format!("{other:?}")),
+                }
+            })
             .await;
         }
         cluster.members[1].kill();
         cluster.members[2].kill();
         let file = folder.path("alone.db");
         save(&cluster.members[0], &file);
-        let status = run(
-            &tool("etcdutl"),
-            &["snapshot", "status", text(&file), "-w", "json"],
-        );
+        let status = run(&tool("etcdutl"), &["snapshot", "status", text(&file), "-w", "json"]);
         let status: serde_json::Value = serde_json::from_str(&status).unwrap();
         assert_eq!(status["revision"], revision);
     })

@@ -21,11 +21,8 @@ impl Control<'_> {
         all.extend(arguments);
         let output = try_run(&tool("etcdctl"), &all);
         // The log lines of etcdctl have times; its answers do not.
-        let errors: Vec<&str> = output
-            .stderr
-            .lines()
-            .filter(|line| line.starts_with("Error: "))
-            .collect();
+        let errors: Vec<&str> =
+            output.stderr.lines().filter(|line| line.starts_with("Error: ")).collect();
         format!("{}{}", output.stdout, errors.join("\n"))
     }
 
@@ -57,10 +54,7 @@ fn make_users(member: &Member) {
 
 /// Output of etcdctl for all users and roles.
 fn view(member: &Member) -> Vec<String> {
-    let as_user = |user| Control {
-        member,
-        user: Some(user),
-    };
+    let as_user = |user| Control { member, user: Some(user) };
     let mut seen = Vec::new();
     for command in [
         &["user", "list"][..],
@@ -71,18 +65,9 @@ fn view(member: &Member) -> Vec<String> {
         &["endpoint", "hashkv"],
     ] {
         let endpoint = member.endpoint();
-        seen.push(
-            as_user("root:rootpw")
-                .run(command)
-                .replace(&endpoint, "ENDPOINT"),
-        );
+        seen.push(as_user("root:rootpw").run(command).replace(&endpoint, "ENDPOINT"));
     }
-    for command in [
-        &["get", "b"][..],
-        &["get", "y"],
-        &["put", "b", "1"],
-        &["user", "list"],
-    ] {
+    for command in [&["get", "b"][..], &["get", "y"], &["put", "b", "1"], &["user", "list"]] {
         seen.push(as_user("alice:secret").run(command));
     }
     seen.push(as_user("alice:wrong").run(&["get", "b"]));
@@ -94,11 +79,7 @@ fn view(member: &Member) -> Vec<String> {
 
 fn save(member: &Member, file: &Path) {
     let file = file.to_str().expect("a plain name");
-    Control {
-        member,
-        user: Some("root:rootpw"),
-    }
-    .done(&["snapshot", "save", file]);
+    Control { member, user: Some("root:rootpw") }.done(&["snapshot", "save", file]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -143,10 +124,7 @@ async fn a_snapshot_whose_passwords_are_lost_opens_without_authentication() {
         let data = folder.path("restored");
         restore(&metastoreutl(), &file, &builder, &data, &["--disable-auth"]);
         let after = builder.data_folder(&data).start().await;
-        let control = Control {
-            member: &after,
-            user: None,
-        };
+        let control = Control { member: &after, user: None };
         assert_eq!(control.run(&["get", "y"]), "y\nhidden\n");
         assert_eq!(control.run(&["user", "list"]), "alice\ncertificate\nroot\n");
         control.done(&["auth", "enable"]);
@@ -175,19 +153,13 @@ async fn a_restored_snapshot_can_have_another_password_of_root() {
             restore(&metastoreutl(), &file, &builder, &data, &[&flag]);
             let after = builder.data_folder(&data).start().await;
             let user = Some("root:another");
-            let control = Control {
-                member: &after,
-                user,
-            };
+            let control = Control { member: &after, user };
             let users = match has_users {
                 true => "alice\ncertificate\nroot\n",
                 false => "root\n",
             };
             assert_eq!(control.run(&["user", "list"]), users);
-            let anonymous = Control {
-                member: &after,
-                user: None,
-            };
+            let anonymous = Control { member: &after, user: None };
             let refused = anonymous.run(&["get", "y"]);
             assert!(refused.contains("user name is empty"), "{refused}");
         }
@@ -204,13 +176,8 @@ async fn users_that_are_only_in_the_log_of_a_killed_etcd_survive() {
         let expected = view(&etcd);
         etcd.kill();
         let data = etcd.data_folder().to_owned();
-        let ours = etcd
-            .builder()
-            .clone()
-            .program(Program::MetaStore)
-            .data_folder(&data)
-            .start()
-            .await;
+        let ours =
+            etcd.builder().clone().program(Program::MetaStore).data_folder(&data).start().await;
         assert_eq!(view(&ours), expected);
     })
     .await;

@@ -162,9 +162,7 @@ async fn the_gateway_refuses_certificates_that_name_a_user_as_etcd() {
     for member in &members {
         with_users(member, &certificates, &root).await;
     }
-    let nameless = certificates
-        .authority
-        .issue(certificates.path(), "nameless", request(""));
+    let nameless = certificates.authority.issue(certificates.path(), "nameless", request(""));
     let authority = certificates.authority.pem();
     let named = client_config(&[authority], Some(&certificates.client("alice")));
     let nameless = client_config(&[authority], Some(&nameless));
@@ -174,14 +172,7 @@ async fn the_gateway_refuses_certificates_that_name_a_user_as_etcd() {
     for member in &members {
         let login = r#"{"name":"root","password":"rootpw"}"#;
         let address = member.address();
-        let answer = ask(
-            &address,
-            "/v3/auth/authenticate",
-            &[accept],
-            login,
-            &nameless,
-        )
-        .await;
+        let answer = ask(&address, "/v3/auth/authenticate", &[accept], login, &nameless).await;
         let token = answer
             .split_once("\"token\":\"")
             .and_then(|(_, rest)| rest.split('"').next())
@@ -197,11 +188,7 @@ async fn the_gateway_refuses_certificates_that_name_a_user_as_etcd() {
             for (path, headers, body) in [
                 ("/v3/kv/range", &[accept][..], read),
                 ("/v3/kv/range", &[accept, token][..], read),
-                (
-                    "/v3/kv/range",
-                    &[accept, ("Authorization", "bad")][..],
-                    read,
-                ),
+                ("/v3/kv/range", &[accept, ("Authorization", "bad")][..], read),
                 ("/v3beta/kv/range", &[accept, token][..], read),
                 ("/v3/auth/status", &[accept][..], "{}"),
                 ("/v3/auth/user/list", &[accept, token][..], "{}"),
@@ -217,16 +204,8 @@ async fn the_gateway_refuses_certificates_that_name_a_user_as_etcd() {
         seen.push(answers.join("\n").replace(token.1, "TOKEN"));
     }
     assert_eq!(seen[1], seen[0], "ours (left), etcd's (right)");
-    assert!(
-        seen[1].contains("will be ignored and not used"),
-        "{}",
-        seen[1]
-    );
-    assert!(
-        seen[1].contains("\"kvs\":[{\"key\":\"cg==\""),
-        "{}",
-        seen[1]
-    );
+    assert!(seen[1].contains("will be ignored and not used"), "{}", seen[1]);
+    assert!(seen[1].contains("\"kvs\":[{\"key\":\"cg==\""), "{}", seen[1]);
 }
 
 /// The plain HTTP API knows whom a certificate names.
@@ -237,11 +216,7 @@ async fn the_plain_http_api_is_used_as_whom_the_certificate_names() {
         return;
     }
     let certificates = Certificates::new();
-    let member = certificates
-        .demanding_member()
-        .flag("--bcrypt-cost=4")
-        .start()
-        .await;
+    let member = certificates.demanding_member().flag("--bcrypt-cost=4").start().await;
     with_users(&member, &certificates, &certificates.client("root")).await;
     let authority = certificates.authority.pem();
     for (name, key, expected) in [
@@ -253,9 +228,7 @@ async fn the_plain_http_api_is_used_as_whom_the_certificate_names() {
         ("root", "secret", "HTTP/1.1 200"),
     ] {
         let file = format!("http-{name}");
-        let pair = certificates
-            .authority
-            .issue(certificates.path(), &file, request(name));
+        let pair = certificates.authority.issue(certificates.path(), &file, request(name));
         let config = client_config(&[authority], Some(&pair));
         let path = format!("/kv/{key}");
         let answer = http_get(&member.address(), &path, Some(config)).await;

@@ -24,13 +24,9 @@ fn member(registry: &Member, name: &str, token: &str) -> MemberBuilder {
 async fn members_find_each_other_through_a_real_etcd() {
     let registry = Member::start(Program::Etcd).await;
     let client = registry.client();
-    client
-        .put("/_etcd/registry/abc/_config/size", "3")
-        .await
-        .unwrap();
-    let mut members: Vec<_> = ["m0", "m1", "m2"]
-        .map(|name| member(&registry, name, "abc").spawn())
-        .into();
+    client.put("/_etcd/registry/abc/_config/size", "3").await.unwrap();
+    let mut members: Vec<_> =
+        ["m0", "m1", "m2"].map(|name| member(&registry, name, "abc").spawn()).into();
     for member in &mut members {
         member.ready().await;
     }
@@ -46,11 +42,7 @@ async fn members_find_each_other_through_a_real_etcd() {
     });
     members[0].client().put("a", "b").await.unwrap();
     eventually("the write is everywhere", LIMIT, || async {
-        let (pair, _) = members[2]
-            .client()
-            .get("a")
-            .await
-            .map_err(|error| error.to_string())?;
+        let (pair, _) = members[2].client().get("a").await.map_err(|error| error.to_string())?;
         pair.map(|_| ()).ok_or_else(|| "no key".to_owned())
     })
     .await;
@@ -130,11 +122,7 @@ fn serve_names(socket: &std::net::UdpSocket, services: &Services) {
         } else if kind == 1 && is_host {
             answers.push((1, vec![127, 0, 0, 1]));
         }
-        let code = if service.is_some() || is_host {
-            0x80
-        } else {
-            0x83
-        };
+        let code = if service.is_some() || is_host { 0x80 } else { 0x83 };
         let mut answer = query[..2].to_vec();
         answer.extend([0x81, code, 0, 1, 0, u8::try_from(answers.len()).unwrap()]);
         answer.extend([0; 4]);
@@ -183,10 +171,7 @@ async fn members_find_each_other_by_dns() {
     let port = |builder: &MemberBuilder| port_of(builder.peer_address());
     let host = |builder: &MemberBuilder| format!("{}.{DOMAIN}", builder.member_name());
     let targets = |port: &dyn Fn(&MemberBuilder) -> String| -> Vec<(String, u16)> {
-        builders
-            .iter()
-            .map(|builder| (host(builder), port(builder).parse().unwrap()))
-            .collect()
+        builders.iter().map(|builder| (host(builder), port(builder).parse().unwrap())).collect()
     };
     let services = Services::from([
         (format!("_etcd-server._tcp.{DOMAIN}"), targets(&port)),
@@ -243,10 +228,7 @@ async fn members_find_each_other_by_dns() {
 
 /// `--discovery-srv` of etcdctl, metastorectl and both proxies.
 async fn clients_find_members_by_dns(with_names: &dyn Fn(&Path) -> std::process::Command) {
-    let found = [
-        format!("--discovery-srv={DOMAIN}"),
-        "--discovery-srv-name=named".to_owned(),
-    ];
+    let found = [format!("--discovery-srv={DOMAIN}"), "--discovery-srv-name=named".to_owned()];
     for program in [tool("etcdctl"), metastorectl()] {
         let control = |flags: &[&str]| {
             let output = with_names(&program).args(&found).args(flags).output();
@@ -292,10 +274,7 @@ async fn clients_find_members_by_dns(with_names: &dyn Fn(&Path) -> std::process:
             let _proxy = Killed(child);
             let client = Client::new(&format!("http://{listen}"));
             eventually("the proxy has found the members", LIMIT, || async {
-                let (pair, _) = client
-                    .get("found")
-                    .await
-                    .map_err(|error| error.to_string())?;
+                let (pair, _) = client.get("found").await.map_err(|error| error.to_string())?;
                 pair.map(|_| ()).ok_or_else(|| "no key".to_owned())
             })
             .await;

@@ -49,10 +49,8 @@ async fn http_can_have_a_port_of_its_own() {
             (MemberBuilder::new(subject()), "http")
         };
         let http = format!("127.0.0.1:{}", free_port());
-        let member = builder
-            .flag(format!("--listen-client-http-urls={scheme}://{http}"))
-            .start()
-            .await;
+        let member =
+            builder.flag(format!("--listen-client-http-urls={scheme}://{http}")).start().await;
         let (ca, tls) = if secure {
             let config = client_config(&[certificates.authority.pem()], None);
             (Some(certificates.ca.as_path()), Some(config))
@@ -78,9 +76,7 @@ async fn health_and_metrics_can_have_ports_of_their_own() {
     let secure = format!("127.0.0.1:{}", free_port());
     let member = certificates
         .demanding_member()
-        .flag(format!(
-            "--listen-metrics-urls=http://{plain},https://{secure}"
-        ))
+        .flag(format!("--listen-metrics-urls=http://{plain},https://{secure}"))
         .start()
         .await;
     let own = certificates.client("prometheus");
@@ -130,15 +126,8 @@ async fn clients_come_by_unix_sockets() {
 #[tokio::test]
 async fn members_meet_by_unix_sockets() {
     let folder = tempfile::tempdir().unwrap();
-    let url = |index: usize| {
-        format!(
-            "unix://{}",
-            folder.path().join(format!("{index}")).display()
-        )
-    };
-    let all: Vec<_> = (0..3)
-        .map(|index| (format!("m{index}"), url(index)))
-        .collect();
+    let url = |index: usize| format!("unix://{}", folder.path().join(format!("{index}")).display());
+    let all: Vec<_> = (0..3).map(|index| (format!("m{index}"), url(index))).collect();
     let mut members: Vec<Member> = (0..3)
         .map(|index| {
             MemberBuilder::new(Program::MetaStore)
@@ -159,10 +148,8 @@ async fn members_meet_by_unix_sockets() {
 
 #[tokio::test]
 async fn a_port_of_0_is_chosen_and_logged() {
-    let member = MemberBuilder::new(subject())
-        .flag("--listen-client-urls=http://127.0.0.1:0")
-        .start()
-        .await;
+    let member =
+        MemberBuilder::new(subject()).flag("--listen-client-urls=http://127.0.0.1:0").start().await;
     let line = logged(&member, &["serving client traffic insecurely"]).await;
     let line: serde_json::Value = serde_json::from_str(&line).unwrap();
     let address = line["address"].as_str().unwrap().to_owned();
@@ -176,11 +163,8 @@ async fn two_programs_can_share_a_port_when_told_to() {
     let builder = MemberBuilder::new(subject()).flag("--socket-reuse-port=true");
     let shared = format!("--listen-client-urls=http://{}", builder.client_address());
     let first = builder.start().await;
-    let second = MemberBuilder::new(subject())
-        .flag("--socket-reuse-port=true")
-        .flag(&shared)
-        .start()
-        .await;
+    let second =
+        MemberBuilder::new(subject()).flag("--socket-reuse-port=true").flag(&shared).start().await;
     drop((first, second));
     let first = MemberBuilder::new(subject());
     let taken = format!("--listen-client-urls=http://{}", first.client_address());
@@ -237,10 +221,7 @@ async fn clients_that_ping_too_often_are_disconnected() {
     while answers < 3 {
         let read = stream.read_buf(&mut bytes).await.unwrap();
         assert!(read > 0, "disconnected after {answers} answers");
-        answers = bytes
-            .windows(8)
-            .filter(|window| *window == [1, 2, 3, 4, 5, 6, 7, 8])
-            .count();
+        answers = bytes.windows(8).filter(|window| *window == [1, 2, 3, 4, 5, 6, 7, 8]).count();
     }
 }
 
@@ -255,10 +236,7 @@ async fn clients_that_do_not_answer_pings_are_disconnected() {
     let started = std::time::Instant::now();
     let bytes = read_to_end(stream).await;
     assert!(started.elapsed() >= Duration::from_secs(1));
-    assert!(
-        bytes.windows(4).any(|head| head == [0, 0, 8, 6]),
-        "a ping came"
-    );
+    assert!(bytes.windows(4).any(|head| head == [0, 0, 8, 6]), "a ping came");
 }
 
 #[tokio::test]
@@ -288,10 +266,7 @@ async fn a_header_bomb_costs_nothing() {
             match stream.read(&mut bytes).await {
                 Ok(read) if read > 0 && !contains(&bytes[..read], b":status") => {
                     // RST_STREAM, GOAWAY, or HEADERS with an error.
-                    if bytes[..read]
-                        .windows(4)
-                        .any(|head| matches!(head[3], 3 | 7 | 1))
-                    {
+                    if bytes[..read].windows(4).any(|head| matches!(head[3], 3 | 7 | 1)) {
                         return;
                     }
                 }
@@ -317,10 +292,9 @@ async fn refusals_of_connections_that_were_reset_name_the_client() {
         .start()
         .await;
     let builder = member.builder();
-    for (address, endpoint) in [
-        (builder.client_address(), "client"),
-        (builder.peer_address(), "peer"),
-    ] {
+    for (address, endpoint) in
+        [(builder.client_address(), "client"), (builder.peer_address(), "peer")]
+    {
         let message = format!("rejected connection on {endpoint} endpoint");
         for _ in 0..20 {
             let stream = TcpStream::connect(&address).await.unwrap();

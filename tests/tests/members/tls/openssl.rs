@@ -53,105 +53,33 @@ sign between-end ca-end 'basicConstraints=CA:TRUE'
 /// Certificates of clients: name, whether it is accepted, how it is made.
 const CLIENTS: &[(&str, bool, &str)] = &[
     ("version-1", true, "sign $name ca"),
-    (
-        "authority",
-        true,
-        "sign $name ca basicConstraints=critical,CA:TRUE",
-    ),
-    (
-        "any-usage",
-        true,
-        "sign $name ca extendedKeyUsage=anyExtendedKeyUsage",
-    ),
-    (
-        "client-usage",
-        true,
-        "sign $name ca extendedKeyUsage=clientAuth",
-    ),
-    (
-        "server-usage",
-        false,
-        "sign $name ca extendedKeyUsage=serverAuth",
-    ),
-    (
-        "other-usage",
-        false,
-        "sign $name ca extendedKeyUsage=1.2.3.4",
-    ),
-    (
-        "policies",
-        true,
-        "sign $name ca certificatePolicies=critical,1.2.3.4",
-    ),
-    (
-        "unknown-critical",
-        false,
-        "sign $name ca 1.2.3.4=critical,ASN1:UTF8String:x",
-    ),
+    ("authority", true, "sign $name ca basicConstraints=critical,CA:TRUE"),
+    ("any-usage", true, "sign $name ca extendedKeyUsage=anyExtendedKeyUsage"),
+    ("client-usage", true, "sign $name ca extendedKeyUsage=clientAuth"),
+    ("server-usage", false, "sign $name ca extendedKeyUsage=serverAuth"),
+    ("other-usage", false, "sign $name ca extendedKeyUsage=1.2.3.4"),
+    ("policies", true, "sign $name ca certificatePolicies=critical,1.2.3.4"),
+    ("unknown-critical", false, "sign $name ca 1.2.3.4=critical,ASN1:UTF8String:x"),
     ("unknown", true, "sign $name ca 1.2.3.4=ASN1:UTF8String:x"),
-    (
-        "netscape-critical",
-        false,
-        "sign $name ca nsCertType=critical,client",
-    ),
-    (
-        "netscape",
-        true,
-        "sign $name ca 'nsCertType=client\\nnsComment=x'",
-    ),
-    (
-        "critical-name",
-        true,
-        "sign $name ca subjectAltName=critical,DNS:a",
-    ),
-    (
-        "critical-directory",
-        false,
-        "sign $name ca 'subjectAltName=critical,dirName:d\\n[d]\\nCN=x'",
-    ),
+    ("netscape-critical", false, "sign $name ca nsCertType=critical,client"),
+    ("netscape", true, "sign $name ca 'nsCertType=client\\nnsComment=x'"),
+    ("critical-name", true, "sign $name ca subjectAltName=critical,DNS:a"),
+    ("critical-directory", false, "sign $name ca 'subjectAltName=critical,dirName:d\\n[d]\\nCN=x'"),
     (
         "rsa-1024",
         true,
         "make_key $name-key RSA rsa_keygen_bits:1024; key=$name-key sign $name ca keyUsage=digitalSignature",
     ),
-    (
-        "rsa-512",
-        false,
-        "make_key $name-key RSA rsa_keygen_bits:512; key=$name-key sign $name ca",
-    ),
-    (
-        "rsa-3",
-        true,
-        "openssl genrsa -3 -out $name-key.pem 2048; key=$name-key sign $name ca",
-    ),
-    (
-        "p-384",
-        true,
-        "make_key $name-key EC ec_paramgen_curve:P-384; key=$name-key sign $name ca",
-    ),
-    (
-        "p-521",
-        true,
-        "make_key $name-key EC ec_paramgen_curve:P-521; key=$name-key sign $name ca",
-    ),
-    (
-        "ed25519",
-        true,
-        "make_key $name-key ED25519; key=$name-key sign $name ca",
-    ),
+    ("rsa-512", false, "make_key $name-key RSA rsa_keygen_bits:512; key=$name-key sign $name ca"),
+    ("rsa-3", true, "openssl genrsa -3 -out $name-key.pem 2048; key=$name-key sign $name ca"),
+    ("p-384", true, "make_key $name-key EC ec_paramgen_curve:P-384; key=$name-key sign $name ca"),
+    ("p-521", true, "make_key $name-key EC ec_paramgen_curve:P-521; key=$name-key sign $name ca"),
+    ("ed25519", true, "make_key $name-key ED25519; key=$name-key sign $name ca"),
     ("sha-1", false, "sign $name ca '' -sha1"),
     ("sha-384", true, "sign $name ca '' -sha384"),
     ("sha-512", true, "sign $name ca '' -sha512"),
-    (
-        "rsa-sha-1",
-        false,
-        "issuer_key=rsa sign $name ca-rsa '' -sha1",
-    ),
-    (
-        "rsa-sha-512",
-        true,
-        "issuer_key=rsa sign $name ca-rsa '' -sha512",
-    ),
+    ("rsa-sha-1", false, "issuer_key=rsa sign $name ca-rsa '' -sha1"),
+    ("rsa-sha-512", true, "issuer_key=rsa sign $name ca-rsa '' -sha512"),
     (
         "rsa-pss",
         true,
@@ -174,73 +102,21 @@ const CLIENTS: &[(&str, bool, &str)] = &[
     ("of-no-signer", false, "sign $name ca-no-signing"),
     ("itself", true, "cp ca-itself.pem $name.pem"),
     ("of-itself", false, "sign $name ca-itself"),
-    (
-        "good-name",
-        true,
-        "sign $name ca-names subjectAltName=DNS:a.example",
-    ),
-    (
-        "wildcard-name",
-        false,
-        "sign $name ca-names subjectAltName=DNS:*.example",
-    ),
-    (
-        "excluded-name",
-        false,
-        "sign $name ca-names subjectAltName=DNS:a.bad.example",
-    ),
-    (
-        "foreign-name",
-        false,
-        "sign $name ca-names subjectAltName=DNS:example.com",
-    ),
-    (
-        "good-address",
-        true,
-        "sign $name ca-names subjectAltName=IP:127.0.0.1",
-    ),
-    (
-        "excluded-address",
-        false,
-        "sign $name ca-names subjectAltName=IP:10.1.1.1",
-    ),
-    (
-        "uri",
-        true,
-        "sign $name ca-names subjectAltName=URI:spiffe://cluster/x",
-    ),
-    (
-        "uri-without-host",
-        false,
-        "sign $name ca-names subjectAltName=URI:urn:x",
-    ),
+    ("good-name", true, "sign $name ca-names subjectAltName=DNS:a.example"),
+    ("wildcard-name", false, "sign $name ca-names subjectAltName=DNS:*.example"),
+    ("excluded-name", false, "sign $name ca-names subjectAltName=DNS:a.bad.example"),
+    ("foreign-name", false, "sign $name ca-names subjectAltName=DNS:example.com"),
+    ("good-address", true, "sign $name ca-names subjectAltName=IP:127.0.0.1"),
+    ("excluded-address", false, "sign $name ca-names subjectAltName=IP:10.1.1.1"),
+    ("uri", true, "sign $name ca-names subjectAltName=URI:spiffe://cluster/x"),
+    ("uri-without-host", false, "sign $name ca-names subjectAltName=URI:urn:x"),
     ("no-name", true, "sign $name ca-names"),
-    (
-        "chain",
-        true,
-        "sign $name between; cp between.pem $name-chain",
-    ),
+    ("chain", true, "sign $name between; cp between.pem $name-chain"),
     ("chain-not-sent", false, "sign $name between"),
-    (
-        "chain-of-version-1",
-        false,
-        "sign $name between-v1; cp between-v1.pem $name-chain",
-    ),
-    (
-        "chain-of-leaf",
-        false,
-        "sign $name between-leaf; cp between-leaf.pem $name-chain",
-    ),
-    (
-        "chain-for-servers",
-        false,
-        "sign $name between-servers; cp between-servers.pem $name-chain",
-    ),
-    (
-        "chain-too-long",
-        false,
-        "sign $name between-end; cp between-end.pem $name-chain",
-    ),
+    ("chain-of-version-1", false, "sign $name between-v1; cp between-v1.pem $name-chain"),
+    ("chain-of-leaf", false, "sign $name between-leaf; cp between-leaf.pem $name-chain"),
+    ("chain-for-servers", false, "sign $name between-servers; cp between-servers.pem $name-chain"),
+    ("chain-too-long", false, "sign $name between-end; cp between-end.pem $name-chain"),
     ("end", true, "sign $name ca-end"),
 ];
 
@@ -260,10 +136,7 @@ fn shell(folder: &Path, commands: &str) {
 fn authorities() -> TempDir {
     let folder = tempfile::tempdir().unwrap();
     shell(folder.path(), AUTHORITIES);
-    shell(
-        folder.path(),
-        "sign server ca subjectAltName=IP:127.0.0.1,DNS:localhost",
-    );
+    shell(folder.path(), "sign server ca subjectAltName=IP:127.0.0.1,DNS:localhost");
     folder
 }
 
@@ -277,16 +150,8 @@ fn is_served(folder: &Path, name: &str, address: &str, version: &str) -> bool {
     let chain = folder.join(format!("{name}-chain"));
     let mut client = Command::new("timeout");
     client
-        .args([
-            "20", "openssl", "s_client", "-quiet", "-connect", address, version,
-        ])
-        .args([
-            "-cipher",
-            "DEFAULT@SECLEVEL=0",
-            "-alpn",
-            "http/1.1",
-            "-cert",
-        ])
+        .args(["20", "openssl", "s_client", "-quiet", "-connect", address, version])
+        .args(["-cipher", "DEFAULT@SECLEVEL=0", "-alpn", "http/1.1", "-cert"])
         .arg(folder.join(format!("{name}.pem")))
         .arg("-key")
         .arg(key);
@@ -299,10 +164,7 @@ fn is_served(folder: &Path, name: &str, address: &str, version: &str) -> bool {
         format!("GET /version HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n"),
     )
     .unwrap();
-    let output = client
-        .stdin(std::fs::File::open(request).unwrap())
-        .output()
-        .unwrap();
+    let output = client.stdin(std::fs::File::open(request).unwrap()).output().unwrap();
     texts(&output).contains("etcdserver")
 }
 
@@ -339,14 +201,8 @@ async fn certificates_of_clients_are_accepted_as_by_etcd() {
             let refused = "rejected connection on client endpoint";
             for wanted in [
                 ["CN=strange", "signed by unknown authority"],
-                [
-                    "CN=of-no-signer",
-                    "is not authorized to sign other certificates",
-                ],
-                [
-                    "CN=unknown-critical",
-                    "unhandled critical extension 1.2.3.4",
-                ],
+                ["CN=of-no-signer", "is not authorized to sign other certificates"],
+                ["CN=unknown-critical", "unhandled critical extension 1.2.3.4"],
             ] {
                 logged(&member, &[refused, wanted[0], wanted[1]]).await;
             }
@@ -357,30 +213,12 @@ async fn certificates_of_clients_are_accepted_as_by_etcd() {
 
 /// Certificates for servers that etcd's clients accept: name, how it is made.
 const SERVERS: &[(&str, &str)] = &[
-    (
-        "authority",
-        "sign $name ca \"$names\\nbasicConstraints=critical,CA:TRUE\"",
-    ),
-    (
-        "any-usage",
-        "sign $name ca \"$names\\nextendedKeyUsage=anyExtendedKeyUsage\"",
-    ),
-    (
-        "policies",
-        "sign $name ca \"$names\\ncertificatePolicies=critical,1.2.3.4\"",
-    ),
-    (
-        "rsa-1024",
-        "make_key $name-key RSA rsa_keygen_bits:1024; key=$name-key sign $name ca $names",
-    ),
-    (
-        "rsa-3",
-        "openssl genrsa -3 -out $name-key.pem 2048; key=$name-key sign $name ca $names",
-    ),
-    (
-        "p-521",
-        "make_key $name-key EC ec_paramgen_curve:P-521; key=$name-key sign $name ca $names",
-    ),
+    ("authority", "sign $name ca \"$names\\nbasicConstraints=critical,CA:TRUE\""),
+    ("any-usage", "sign $name ca \"$names\\nextendedKeyUsage=anyExtendedKeyUsage\""),
+    ("policies", "sign $name ca \"$names\\ncertificatePolicies=critical,1.2.3.4\""),
+    ("rsa-1024", "make_key $name-key RSA rsa_keygen_bits:1024; key=$name-key sign $name ca $names"),
+    ("rsa-3", "openssl genrsa -3 -out $name-key.pem 2048; key=$name-key sign $name ca $names"),
+    ("p-521", "make_key $name-key EC ec_paramgen_curve:P-521; key=$name-key sign $name ca $names"),
 ];
 
 /// Makes the certificates of [`SERVERS`]; each with its key.
@@ -390,14 +228,8 @@ fn servers(folder: &Path) -> Vec<(PathBuf, PathBuf)> {
         .iter()
         .map(|(name, commands)| {
             shell(folder, &format!("name={name} names={names}; {commands}"));
-            shell(
-                folder,
-                &format!("[[ -f {name}-key.pem ]] || cp key.pem {name}-key.pem"),
-            );
-            (
-                folder.join(format!("{name}.pem")),
-                folder.join(format!("{name}-key.pem")),
-            )
+            shell(folder, &format!("[[ -f {name}-key.pem ]] || cp key.pem {name}-key.pem"));
+            (folder.join(format!("{name}.pem")), folder.join(format!("{name}-key.pem")))
         })
         .collect()
 }
@@ -432,10 +264,7 @@ async fn members_form_a_cluster_with_the_certificates_of_etcd() {
             builder
                 .flag(format!("--peer-cert-file={}", cert.display()))
                 .flag(format!("--peer-key-file={}", key.display()))
-                .flag(format!(
-                    "--peer-trusted-ca-file={}",
-                    folder.join("ca.pem").display()
-                ))
+                .flag(format!("--peer-trusted-ca-file={}", folder.join("ca.pem").display()))
                 .flag("--peer-client-cert-auth")
         })
         .await;

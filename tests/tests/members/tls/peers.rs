@@ -17,9 +17,7 @@ const CLUSTER_LIMIT: Duration = Duration::from_secs(40);
 pub async fn start_three(with: impl Fn(MemberBuilder, usize) -> MemberBuilder) -> Vec<Member> {
     let builders: Vec<_> = (0..3)
         .map(|index| {
-            let builder = MemberBuilder::new(subject())
-                .name(&format!("m{index}"))
-                .secure_peers();
+            let builder = MemberBuilder::new(subject()).name(&format!("m{index}")).secure_peers();
             with(builder, index)
         })
         .collect();
@@ -27,10 +25,8 @@ pub async fn start_three(with: impl Fn(MemberBuilder, usize) -> MemberBuilder) -
         .iter()
         .map(|builder| (builder.member_name().to_owned(), builder.peer_url()))
         .collect();
-    let mut members: Vec<_> = builders
-        .into_iter()
-        .map(|builder| builder.initial_cluster(all.clone()).spawn())
-        .collect();
+    let mut members: Vec<_> =
+        builders.into_iter().map(|builder| builder.initial_cluster(all.clone()).spawn()).collect();
     for member in &mut members {
         member.ready().await;
     }
@@ -44,14 +40,8 @@ pub async fn assert_replicates(members: &[Member], value: &str) {
         let writer = member.client();
         let key = format!("key-{index}");
         eventually("a write is read elsewhere", CLUSTER_LIMIT, || async {
-            writer
-                .put(key.clone(), value.to_owned())
-                .await
-                .map_err(|error| error.to_string())?;
-            let (pair, _) = reader
-                .get(key.clone())
-                .await
-                .map_err(|error| error.to_string())?;
+            writer.put(key.clone(), value.to_owned()).await.map_err(|error| error.to_string())?;
+            let (pair, _) = reader.get(key.clone()).await.map_err(|error| error.to_string())?;
             match pair {
                 Some(pair) if pair.value == value.as_bytes() => Ok(()),
                 other => Err(format!("{other:?}")),
@@ -83,11 +73,7 @@ async fn three_members_speak_tls_and_take_new_certificates() {
     let rejected = "rejected connection on peer endpoint";
     logged(
         &members[0],
-        &[
-            rejected,
-            "remote-addr",
-            "first record does not look like a TLS handshake",
-        ],
+        &[rejected, "remote-addr", "first record does not look like a TLS handshake"],
     )
     .await;
     let folder = certificates.path();
@@ -114,9 +100,7 @@ async fn three_members_speak_tls_and_take_new_certificates() {
     assert!(answer.contains("etcdserver"), "{answer}");
 
     // New certificates are used by new connections, which a restart makes.
-    certificates
-        .authority
-        .issue(folder, "server", request("second"));
+    certificates.authority.issue(folder, "server", request("second"));
     let mut members = members;
     for member in &mut members {
         member.kill();
@@ -260,15 +244,9 @@ async fn a_member_whose_certificate_has_the_wrong_name_says_so() {
         .iter()
         .map(|builder| (builder.member_name().to_owned(), builder.peer_url()))
         .collect();
-    let members: Vec<_> = builders
-        .into_iter()
-        .map(|builder| builder.initial_cluster(all.clone()).spawn())
-        .collect();
-    logged(
-        &members[1],
-        &["\"level\":\"warn\"", "remote error: tls: bad certificate"],
-    )
-    .await;
+    let members: Vec<_> =
+        builders.into_iter().map(|builder| builder.initial_cluster(all.clone()).spawn()).collect();
+    logged(&members[1], &["\"level\":\"warn\"", "remote error: tls: bad certificate"]).await;
 }
 
 /// One member after the other takes both, then calls by TLS, then takes nothing else. The cluster answers at each moment, and
@@ -311,9 +289,7 @@ async fn members_in_use_change_from_plain_text_to_tls() {
     let visit = async |own: Option<&Pair>| {
         let address = cluster.members[0].builder().peer_address();
         let tls = own.map(|own| client_config(&trusted, Some(own)));
-        http_get(&address, "/version", tls)
-            .await
-            .contains("etcdserver")
+        http_get(&address, "/version", tls).await.contains("etcdserver")
     };
     assert!(visit(Some(&pair)).await);
     assert!(!visit(None).await);
@@ -324,10 +300,7 @@ async fn restart_listening(cluster: &mut Cluster, schemes: &[&str]) {
     for index in 0..cluster.members.len() {
         let member = &mut cluster.members[index];
         let address = member.builder().peer_address();
-        let urls: Vec<_> = schemes
-            .iter()
-            .map(|scheme| format!("{scheme}://{address}"))
-            .collect();
+        let urls: Vec<_> = schemes.iter().map(|scheme| format!("{scheme}://{address}")).collect();
         member.add_flag(&format!("--listen-peer-urls={}", urls.join(",")));
         member.terminate().await;
         member.restart().await;

@@ -25,9 +25,7 @@ async fn files_that_do_not_fit_end_the_start_with_the_reason() {
     let read_directory = format!("read {directory}: is a directory");
     let secure = || MemberBuilder::new(subject()).secure_clients();
     let pair = |cert: &str, key: &str| {
-        secure()
-            .flag(format!("--cert-file={cert}"))
-            .flag(format!("--key-file={key}"))
+        secure().flag(format!("--cert-file={cert}")).flag(format!("--key-file={key}"))
     };
     let peer_pair = |cert: &str, key: &str| {
         MemberBuilder::new(subject())
@@ -40,10 +38,7 @@ async fn files_that_do_not_fit_end_the_start_with_the_reason() {
             secure(),
             "TLS key/cert (--cert-file, --key-file) must be provided for client url https://",
         ),
-        (
-            MemberBuilder::new(subject()).secure_peers(),
-            "KeyFile and CertFile are not presented",
-        ),
+        (MemberBuilder::new(subject()).secure_peers(), "KeyFile and CertFile are not presented"),
         (
             MemberBuilder::new(subject()).flag("--listen-metrics-urls=https://127.0.0.1:0"),
             "client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url",
@@ -54,14 +49,8 @@ async fn files_that_do_not_fit_end_the_start_with_the_reason() {
             peer_pair(&cert, &other.key.display().to_string()),
             "tls: private key does not match public key",
         ),
-        (
-            peer_pair(&text, &key),
-            "tls: failed to find any PEM data in certificate input",
-        ),
-        (
-            peer_pair(&cert, &text),
-            "tls: failed to find any PEM data in key input",
-        ),
+        (peer_pair(&text, &key), "tls: failed to find any PEM data in certificate input"),
+        (peer_pair(&cert, &text), "tls: failed to find any PEM data in key input"),
         (
             peer_pair(&cert, &key).flag(format!("--peer-trusted-ca-file={missing}")),
             open_missing.as_str(),
@@ -88,10 +77,7 @@ async fn files_that_do_not_fit_end_the_start_with_the_reason() {
         ),
         (pair(&missing, &key), open_missing.as_str()),
         (peer_pair(&directory, &key), read_directory.as_str()),
-        (
-            peer_pair(&empty, &key),
-            "tls: failed to find any PEM data in certificate input",
-        ),
+        (peer_pair(&empty, &key), "tls: failed to find any PEM data in certificate input"),
         (
             peer_pair(&cert, &key).flag(format!("--peer-trusted-ca-file={directory}")),
             read_directory.as_str(),
@@ -111,9 +97,7 @@ async fn a_system_without_certificate_authorities_is_enough() {
     let on_bare_system = |builder: MemberBuilder| {
         let folder = nothing.path().display().to_string();
         let file = nothing.path().join("none.pem").display().to_string();
-        builder
-            .env("SSL_CERT_DIR", &folder)
-            .env("SSL_CERT_FILE", &file)
+        builder.env("SSL_CERT_DIR", &folder).env("SSL_CERT_FILE", &file)
     };
     let member = on_bare_system(MemberBuilder::new(subject())).start().await;
     member.client().put("a", "b").await.unwrap();
@@ -132,11 +116,8 @@ async fn a_system_without_certificate_authorities_is_enough() {
 #[tokio::test]
 #[ignore = "needs programs of others"]
 async fn generated_certificates_serve_clients_and_are_kept() {
-    let mut member = MemberBuilder::new(subject())
-        .secure_clients()
-        .flag("--auto-tls")
-        .start()
-        .await;
+    let mut member =
+        MemberBuilder::new(subject()).secure_clients().flag("--auto-tls").start().await;
     let cert = member.data_folder().join("fixtures/client/cert.pem");
     let before = std::fs::read_to_string(&cert).unwrap();
     let ca = Some(cert.as_path());

@@ -25,10 +25,7 @@ fn was_refused(status: &Status) -> bool {
 async fn watch(endpoint: String) {
     let client = Client::new(&endpoint);
     loop {
-        let create = pb::WatchCreateRequest {
-            key: "key".into(),
-            ..Default::default()
-        };
+        let create = pb::WatchCreateRequest { key: "key".into(), ..Default::default() };
         let create = pb::WatchRequest {
             request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)),
         };

@@ -15,10 +15,7 @@ async fn a_large_put_goes_over_slow_links() {
     const LIMIT: Duration = Duration::from_secs(20);
     within(async {
         let cluster = Cluster::start_as(
-            ClusterOptions {
-                link: Some(Link::with_bandwidth(BYTES_PER_SECOND)),
-                ..options()
-            },
+            ClusterOptions { link: Some(Link::with_bandwidth(BYTES_PER_SECOND)), ..options() },
             3,
         )
         .await;
@@ -70,10 +67,7 @@ async fn a_new_member_needs_one_snapshot_while_clients_write() {
         let newest = &cluster.members[newest];
         client.put("last", "value").await.unwrap();
         let has_caught_up = async {
-            while !matches!(
-                newest.client().get_serializable("last").await,
-                Ok((Some(_), _))
-            ) {
+            while !matches!(newest.client().get_serializable("last").await, Ok((Some(_), _))) {
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
         };

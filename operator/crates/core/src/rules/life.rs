@@ -91,9 +91,7 @@ pub(crate) fn reset_root_password(context: &Context<'_>) -> Option<Step> {
         Step::hold(Part::Cluster, why)
     } else {
         let is_ready = |m: &&MemberObservation| m.pod.as_ref().is_some_and(|pod| pod.is_ready);
-        let name = leader_last(seen, seen.members.iter().filter(is_ready))?
-            .name
-            .clone();
+        let name = leader_last(seen, seen.members.iter().filter(is_ready))?.name.clone();
         let why =
             "the members refuse all logins: one restarts, to set root's password from its Secret";
         Step::act(Action::ResetRootPassword { name }, why)
@@ -110,10 +108,7 @@ pub(crate) fn hibernate(context: &Context<'_>) -> Option<Step> {
         return None;
     }
     Some(match leader_last(seen, running()) {
-        Some(member) => Step::act(
-            Action::scale(&member.name, 0),
-            "the cluster is to hibernate",
-        ),
+        Some(member) => Step::act(Action::scale(&member.name, 0), "the cluster is to hibernate"),
         None => Step::rest(Part::Cluster, "the cluster hibernates"),
     })
 }

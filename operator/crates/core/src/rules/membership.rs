@@ -50,10 +50,8 @@ pub(crate) fn start_new_member(context: &Context<'_>) -> Option<Step> {
         // The servers refuse a new member while one is down: that one comes back or is replaced first.
         (None, None) if is_wanted && context.class != Class::Healthy => return None,
         (None, None) if is_wanted => {
-            let action = Action::AddLearner {
-                name: name.clone(),
-                peer_url: peer_url(context, name),
-            };
+            let action =
+                Action::AddLearner { name: name.clone(), peer_url: peer_url(context, name) };
             Step::act(action, "the new member is added to the cluster")
         }
         (None, _) => forget("the new member is no longer needed"),
@@ -105,17 +103,11 @@ fn await_first_start(
     } else if is_stuck(context, member) {
         remove("the new member does not start").degraded(reasons::LEARNER_STUCK)
     } else if member.template_hash != seen.wanted_template_hash {
-        Step::act(
-            Action::roll(name),
-            "the new member does not start and has an older template",
-        )
+        Step::act(Action::roll(name), "the new member does not start and has an older template")
     } else if context.class == Class::Degraded {
         return None;
     } else {
-        Step::hold(
-            Part::Members,
-            with_cause(context, "the new member starts", member),
-        )
+        Step::hold(Part::Members, with_cause(context, "the new member starts", member))
     })
 }
 
@@ -129,16 +121,13 @@ pub(crate) fn delete_leftovers(context: &Context<'_>) -> Option<Step> {
     let mut members = seen.members.iter();
     if let Some(member) = members.find(|m| !m.is_deleting && listed_of(seen, m).is_none()) {
         let name = &member.name;
-        let action = Action::DeleteMember {
-            name: name.clone(),
-            deletes_claim: deletes_claims(context),
-        };
+        let action =
+            Action::DeleteMember { name: name.clone(), deletes_claim: deletes_claims(context) };
         let why = format!("{name} is no member any more");
         return Some(Step::act(action, why).of(reasons::SCALING_IN, name));
     }
-    let unstarted = list
-        .iter()
-        .find(|listed| listed.name.is_empty() && member_of(seen, listed).is_none())?;
+    let unstarted =
+        list.iter().find(|listed| listed.name.is_empty() && member_of(seen, listed).is_none())?;
     Some(Step::act(
         Action::remove_member(unstarted.id, name_or_unknown(seen, unstarted)),
         "a member was added that has no StatefulSet",
@@ -180,14 +169,8 @@ pub(crate) fn promote_learner(context: &Context<'_>) -> Option<Step> {
             }
             Some(_) => {
                 let name = name.to_owned();
-                let action = Action::Promote {
-                    id: learner.id,
-                    name,
-                };
-                Step::act(
-                    action,
-                    "the learner becomes a voter as soon as it has caught up",
-                )
+                let action = Action::Promote { id: learner.id, name };
+                Step::act(action, "the learner becomes a voter as soon as it has caught up")
             }
             // A voter that is down must not wait for a learner that may never answer.
             None if context.class == Class::Degraded => return None,
@@ -210,9 +193,8 @@ pub(crate) fn replace_failed_voter(context: &Context<'_>) -> Option<Step> {
     if !policy.enabled {
         return None;
     }
-    let (voter, why) = voters(seen)
-        .into_iter()
-        .find_map(|voter| Some((voter, why_failed(context, voter)?)))?;
+    let (voter, why) =
+        voters(seen).into_iter().find_map(|voter| Some((voter, why_failed(context, voter)?)))?;
     if !may_remove(seen, voter) {
         return None;
     }
@@ -306,12 +288,7 @@ pub(crate) fn end_replacement(context: &Context<'_>) -> Option<Step> {
     let name = context.identity.replacing.as_ref()?;
     let has_left = seen.list.is_some() && listed_as(seen, name).is_none();
     let change = IdentityChange::Replacing(None);
-    has_left.then(|| {
-        Step::act(
-            Action::UpdateIdentity(change),
-            format!("{name} was replaced"),
-        )
-    })
+    has_left.then(|| Step::act(Action::UpdateIdentity(change), format!("{name} was replaced")))
 }
 
 /// Corrects the address of a member. It is an old one when the object of the cluster was deleted and made anew with
@@ -346,10 +323,7 @@ pub(crate) fn remove_surplus_voter(context: &Context<'_>) -> Option<Step> {
         let why = "a voter is to be removed, and too few of the others are healthy";
         Step::hold(Part::Members, why)
     } else if let Some(action) = hand_over(context, voter.id) {
-        Step::act(
-            action,
-            "the leader is to be removed: another member becomes leader first",
-        )
+        Step::act(action, "the leader is to be removed: another member becomes leader first")
     } else {
         let why = format!("there are {voters} voters, and the spec asks for {wanted}");
         Step::act(Action::remove_member(voter.id, name), why)

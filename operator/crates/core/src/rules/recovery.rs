@@ -52,10 +52,7 @@ fn stop_members(seen: &Observation, survivor: Option<&str>) -> Option<Step> {
         return Some(Step::act(Action::scale(&other.name, 0), why));
     }
     let other = others(seen, survivor).find(|m| m.pod.is_some())?;
-    let why = format!(
-        "{} still runs; if its node is lost, delete the Node or the Pod",
-        other.name
-    );
+    let why = format!("{} still runs; if its node is lost, delete the Node or the Pod", other.name);
     Some(Step::hold(Part::Cluster, why))
 }
 
@@ -72,10 +69,7 @@ fn forget_members(seen: &Observation, survivor: Option<&str>) -> Option<Step> {
     }
     let mut claims = seen.orphan_claims.iter();
     let name = claims.find(|name| Some(name.as_str()) != survivor)?;
-    let action = Action::RetireClaim {
-        name: name.clone(),
-        deletes_claim: false,
-    };
+    let action = Action::RetireClaim { name: name.clone(), deletes_claim: false };
     let why = format!("the volume of {name} is put aside");
     Some(Step::act(action, why))
 }
@@ -114,20 +108,14 @@ fn force_survivor(seen: &Observation, survivor: &str) -> Step {
     if is_alone && member.phase == MemberPhase::Recovering {
         // Its next start must not force anything: there may be other members by then.
         let id = member.probe.answer().map(|answer| answer.member_id);
-        return Step::act(
-            Action::set_start(survivor, Start::Run, id),
-            "the survivor serves alone",
-        );
+        return Step::act(Action::set_start(survivor, Start::Run, id), "the survivor serves alone");
     }
     // Both are checked: the phase is written first, because a member that may be forced must never count as a running one.
     let is_forced =
         member.phase == MemberPhase::Recovering && member.template_hash == FORCED_TEMPLATE_HASH;
     if !is_alone && !is_forced {
         let name = survivor.to_owned();
-        Step::act(
-            Action::ForceNewCluster { name },
-            "the survivor continues alone",
-        )
+        Step::act(Action::ForceNewCluster { name }, "the survivor continues alone")
     } else if member.wanted_replicas == 0 {
         Step::act(Action::scale(survivor, 1), "the survivor is to run")
     } else {
@@ -161,10 +149,7 @@ pub(crate) fn revive_member(context: &Context<'_>) -> Option<Step> {
             format!("{name} has a volume and no StatefulSet"),
         ));
     }
-    let action = Action::RetireClaim {
-        name: name.clone(),
-        deletes_claim: deletes_claims(context),
-    };
+    let action = Action::RetireClaim { name: name.clone(), deletes_claim: deletes_claims(context) };
     Some(Step::act(action, format!("{name} is no member any more")))
 }
 
@@ -218,9 +203,7 @@ fn why_rejected(context: &Context<'_>, wanted: &RecoverQuorumTask) -> Option<Str
     let cluster_id = context.identity.cluster_id;
     let cluster_id = cluster_id.map(|id| format!("{id:x}")).unwrap_or_default();
     if wanted.accept_data_loss != cluster_id {
-        return Some(format!(
-            "acceptDataLoss must be the id of the cluster, {cluster_id}"
-        ));
+        return Some(format!("acceptDataLoss must be the id of the cluster, {cluster_id}"));
     }
     let Some(survivor) = context.seen.member(name) else {
         return Some(format!("there is no member {name}"));
@@ -230,9 +213,7 @@ fn why_rejected(context: &Context<'_>, wanted: &RecoverQuorumTask) -> Option<Str
         return Some(format!("{name} has no volume"));
     }
     let better = better_survivor(context.seen, survivor)?;
-    Some(format!(
-        "{better} has received more than {name}: it must be the survivor"
-    ))
+    Some(format!("{better} has received more than {name}: it must be the survivor"))
 }
 
 /// The member with the most committed entries, if the survivor has fewer or does not answer: to continue without
@@ -265,10 +246,7 @@ pub(crate) fn fence_corrupt_member(context: &Context<'_>) -> Option<Step> {
     })?;
     let member = member_of(seen, listed)?;
     if member.is_fenced && member.pod.is_none() {
-        return Some(Step::act(
-            Action::Disarm(*alarm),
-            "the member whose data differs is stopped",
-        ));
+        return Some(Step::act(Action::Disarm(*alarm), "the member whose data differs is stopped"));
     }
     if member.is_fenced || !may_remove(seen, listed) || !may_replace_now(context) {
         return None;

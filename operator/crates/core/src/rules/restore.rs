@@ -44,9 +44,7 @@ pub(crate) fn restore_in_place(context: &Context<'_>) -> Option<Step> {
 }
 
 fn is_restoring(member: &MemberObservation) -> bool {
-    let has_mark = member
-        .template_hash
-        .starts_with(names::RESTORING_HASH_PREFIX);
+    let has_mark = member.template_hash.starts_with(names::RESTORING_HASH_PREFIX);
     has_mark && member.phase == MemberPhase::Running
 }
 
@@ -58,16 +56,10 @@ fn prepare(context: &Context<'_>) -> Option<Step> {
     let wanted = task.spec.restore_in_place.as_ref()?;
     let end = |phase, result: String| {
         let why = "the task cannot be done; nothing was changed";
-        Some(Step::act(
-            Action::finish_task(&task.name, phase, result),
-            why,
-        ))
+        Some(Step::act(Action::finish_task(&task.name, phase, result), why))
     };
     let record = context.identity.restore.as_ref();
-    let cluster_id = context
-        .identity
-        .cluster_id
-        .or(record.map(|record| record.cluster_id));
+    let cluster_id = context.identity.cluster_id.or(record.map(|record| record.cluster_id));
     let cluster_id = cluster_id?;
     if wanted.accept_data_loss != format!("{cluster_id:x}") {
         let result = format!("acceptDataLoss must be the id of the cluster, {cluster_id:x}");
@@ -94,9 +86,7 @@ fn prepare(context: &Context<'_>) -> Option<Step> {
         JobState::Succeeded(_) => {}
     }
     if let Some(refusal) = &observed.claim_refusal {
-        return hold(&format!(
-            "the restore needs a new volume beside the old ones: {refusal}"
-        ));
+        return hold(&format!("the restore needs a new volume beside the old ones: {refusal}"));
     }
     let serves = matches!(context.class, Class::Healthy | Class::Degraded);
     match observed.safety_backup {
@@ -124,11 +114,7 @@ fn prepare(context: &Context<'_>) -> Option<Step> {
     }
     let answered = seen.answers().map(|answer| answer.revision);
     let noted = seen.previous.members.iter().filter_map(|m| m.revision);
-    let backed_up = seen
-        .backups
-        .last_complete
-        .iter()
-        .map(|(_, revision, _)| *revision);
+    let backed_up = seen.backups.last_complete.iter().map(|(_, revision, _)| *revision);
     let newest = answered.chain(noted).chain(backed_up).max().unwrap_or(0);
     let change = IdentityChange::RestoreBegins(Box::new(RestoreRecord {
         task: task.name.clone(),

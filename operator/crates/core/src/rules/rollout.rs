@@ -60,10 +60,9 @@ pub(crate) fn restart_outdated_member(context: &Context<'_>) -> Option<Step> {
     let member = leader_last(seen, outdated())?;
     let name = &member.name;
     let step = match member.recorded_id.and_then(|id| hand_over(context, id)) {
-        Some(action) => Step::act(
-            action,
-            "the leader is to restart: another member becomes leader first",
-        ),
+        Some(action) => {
+            Step::act(action, "the leader is to restart: another member becomes leader first")
+        }
         None => Step::act(Action::roll(name), format!("{name} has an older template")),
     };
     Some(step.of(reasons::ROLLING, name))
@@ -83,11 +82,8 @@ fn restarting_member<'a>(context: &Context<'a>) -> Option<&'a MemberObservation>
             && began_at.is_none_or(|at| !context.is_older(at, limit))
             && pod.is_none_or(|pod| pod.unattended_since.is_none())
     };
-    let is_rollout = seen
-        .previous
-        .operation
-        .as_ref()
-        .is_some_and(|o| o.operation == reasons::ROLLING);
+    let is_rollout =
+        seen.previous.operation.as_ref().is_some_and(|o| o.operation == reasons::ROLLING);
     let mut members = seen.members.iter();
     members.find(is_restarting).filter(|_| is_rollout)
 }
@@ -164,11 +160,7 @@ pub(crate) fn undo_bad_template(context: &Context<'_>) -> Option<Step> {
         template_hash: seen.wanted_template_hash.clone(),
         first_failure: before.map_or(context.now, |bad| bad.first_failure),
         last_failure: context.now,
-        message: with_cause(
-            context,
-            format!("{name} did not serve with the new template"),
-            member,
-        ),
+        message: with_cause(context, format!("{name} did not serve with the new template"), member),
     });
     let why =
         format!("{name} does not serve with the new template: the one before is followed again");

@@ -163,10 +163,7 @@ fn start_seed(context: &Context<'_>, seed: &MemberObservation) -> Step {
         };
     }
     if is_forming && waits_for_other_class(context, seed) {
-        let action = Action::DeleteMember {
-            name: name.clone(),
-            deletes_claim: true,
-        };
+        let action = Action::DeleteMember { name: name.clone(), deletes_claim: true };
         let why =
             "the first member waits for a volume of a storage class that the spec no longer names";
         return Step::act(action, why);
@@ -200,8 +197,7 @@ fn waits_for_other_class(context: &Context<'_>, seed: &MemberObservation) -> boo
 
 /// The hash of a template without the mark that its Pod restores a backup first.
 fn restored_hash(hash: &str) -> &str {
-    hash.strip_prefix(names::RESTORING_HASH_PREFIX)
-        .unwrap_or(hash)
+    hash.strip_prefix(names::RESTORING_HASH_PREFIX).unwrap_or(hash)
 }
 
 /// Lets a member that has started once start only with its data from now on. One that has lost it is then replaced, and

@@ -31,10 +31,9 @@ pub(crate) fn switch_authentication(context: &Context<'_>) -> Option<Step> {
                 Action::EnableAuth,
                 "the operator's user is missing, or has another password",
             )),
-            Login::RootPasswordChanged => Some(Step::act(
-                Action::SetRootPassword,
-                "the Secret of root has a new password",
-            )),
+            Login::RootPasswordChanged => {
+                Some(Step::act(Action::SetRootPassword, "the Secret of root has a new password"))
+            }
             Login::Unknown | Login::Operator | Login::Refused => None,
         },
         (false, true) => Some(
@@ -56,10 +55,7 @@ pub(crate) fn replace_broken_member(context: &Context<'_>) -> Option<Step> {
     let has_begun = task.status.phase != JobPhase::Pending;
     let Some(voter) = listed_as(seen, name) else {
         let members: Vec<_> = list.iter().map(|member| member.name.as_str()).collect();
-        let result = format!(
-            "there is no member {name}; members are {}",
-            members.join(", ")
-        );
+        let result = format!("there is no member {name}; members are {}", members.join(", "));
         return (!has_begun).then(|| finish(task, JobPhase::Failed, result));
     };
     let is_broken = || {
@@ -136,11 +132,7 @@ pub(crate) fn run_task(context: &Context<'_>) -> Option<Step> {
 fn change_following(context: &Context<'_>, task: &TaskObservation) -> Option<Step> {
     let (seen, spec) = (context.seen, &task.spec);
     if context.spec.bootstrap.follow.is_none() && !seen.follows() {
-        return Some(finish(
-            task,
-            JobPhase::Failed,
-            "this cluster does not follow another one",
-        ));
+        return Some(finish(task, JobPhase::Failed, "this cluster does not follow another one"));
     }
     let follow = seen.follow.as_ref()?;
     let is_alone = follow.phase == FollowPhase::Alone;
@@ -166,10 +158,7 @@ fn change_following(context: &Context<'_>, task: &TaskObservation) -> Option<Ste
     }
     if is_alone {
         let last = follow.last_revision.unwrap_or(0);
-        let result = format!(
-            "this cluster is authoritative from revision {} on",
-            last + 1
-        );
+        let result = format!("this cluster is authoritative from revision {} on", last + 1);
         return Some(finish(task, JobPhase::Succeeded, result));
     }
     if context.spec.auth.enabled && seen.is_auth_enabled == Some(false) {
@@ -238,11 +227,9 @@ fn move_leader(context: &Context<'_>, task: &TaskObservation, to: &str) -> Optio
     Some(match next {
         None => finish(task, JobPhase::Failed, failure),
         Some(next) if next == from => finish(task, JobPhase::Succeeded, format!("{to} leads")),
-        Some(to) => step(
-            task,
-            TaskStep::MoveLeader { from, to },
-            "the leadership moves to another member",
-        ),
+        Some(to) => {
+            step(task, TaskStep::MoveLeader { from, to }, "the leadership moves to another member")
+        }
     })
 }
 

@@ -45,11 +45,7 @@ impl Fault {
             ]
         };
         let members = world.sets.keys().flat_map(of_member);
-        let of_all = [
-            Self::NewTemplate,
-            Self::OperatorDies(0),
-            Self::OperatorDies(1),
-        ];
+        let of_all = [Self::NewTemplate, Self::OperatorDies(0), Self::OperatorDies(1)];
         members.chain(of_all).collect()
     }
 
@@ -117,10 +113,7 @@ fn at_rest(replicas: i32) -> World {
 fn explored(label: &str, world: &World) {
     let started = std::time::Instant::now();
     let ways = explore(label, world, 2, CALM_STEPS);
-    eprintln!(
-        "{label}: {ways} ways, {:.1} s",
-        started.elapsed().as_secs_f64()
-    );
+    eprintln!("{label}: {ways} ways, {:.1} s", started.elapsed().as_secs_f64());
     assert!(ways > 10, "{label}: only {ways} ways");
 }
 
@@ -169,10 +162,7 @@ fn recovery_of_a_lost_majority_survives_crashes_at_every_step() {
     let mut world = start;
     for _ in 0..CALM_STEPS {
         for fault in Fault::all(&world) {
-            if !matches!(
-                fault,
-                Fault::Down(..) | Fault::OperatorDies(_) | Fault::NewTemplate
-            ) {
+            if !matches!(fault, Fault::Down(..) | Fault::OperatorDies(_) | Fault::NewTemplate) {
                 continue;
             }
             let mut other = world.clone();

@@ -29,11 +29,7 @@ fn traced(label: &str, world: &mut World, history: impl FnOnce(&mut World)) {
     let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| history(world)));
     if let Err(panic) = outcome {
         let from = world.trace.len().saturating_sub(60);
-        eprintln!(
-            "{}\nlist: {:?}\n{label}",
-            world.trace[from..].join("\n"),
-            world.list
-        );
+        eprintln!("{}\nlist: {:?}\n{label}", world.trace[from..].join("\n"), world.list);
         std::panic::resume_unwind(panic);
     }
 }
@@ -96,11 +92,8 @@ fn fail(world: &mut World, random: &mut StdRng) {
             world.note("TLS between members");
         }
         _ => {
-            world.spec.storage.retain.when_replaced = if random.random_bool(0.5) {
-                RetainPolicy::Retain
-            } else {
-                RetainPolicy::Delete
-            };
+            world.spec.storage.retain.when_replaced =
+                if random.random_bool(0.5) { RetainPolicy::Retain } else { RetainPolicy::Delete };
         }
     }
 }
@@ -215,10 +208,7 @@ fn step_until(world: &mut World, what: &str, steps: usize, is_so: impl Fn(&World
         world.step();
     }
     let from = world.trace.len().saturating_sub(60);
-    panic!(
-        "not after {steps} steps: {what}\n{}",
-        world.trace[from..].join("\n")
-    );
+    panic!("not after {steps} steps: {what}\n{}", world.trace[from..].join("\n"));
 }
 
 /// The node of a new member is lost before it has started, or when it has begun to copy: the next one is added
@@ -227,22 +217,16 @@ fn step_until(world: &mut World, what: &str, steps: usize, is_so: impl Fn(&World
 fn a_lost_node_holds_growth_up_for_as_long_as_a_member_may_be_unhealthy_and_no_longer() {
     for has_started in [false, true] {
         let mut world = World::new(3);
-        step_until(&mut world, "three voters", 60, |world| {
-            world.voters().len() == 3
-        });
+        step_until(&mut world, "three voters", 60, |world| world.voters().len() == 3);
         let before: Vec<_> = world.sets.keys().cloned().collect();
         world.spec.replicas = 5;
         let lost = |world: &World| {
             let has_data =
                 |name: &str| world.volumes.get(name).is_some_and(|v| v.data_of.is_some());
             let mut names = world.sets.keys();
-            names
-                .find(|name| !before.contains(name) && has_data(name) == has_started)
-                .cloned()
+            names.find(|name| !before.contains(name) && has_data(name) == has_started).cloned()
         };
-        step_until(&mut world, "a new member", 30, |world| {
-            lost(world).is_some()
-        });
+        step_until(&mut world, "a new member", 30, |world| lost(world).is_some());
         let lost = lost(&world).unwrap();
         assert!(world.lose_node(&lost), "its node can be lost");
         step_until(&mut world, "five voters", 60, |world| {
@@ -307,11 +291,7 @@ fn a_template_of_the_operator_that_was_bad_for_a_while_is_tried_again() {
         for _ in 0..7 * 360 {
             restarts += u32::from(matches!(world.step(), Action::Roll { .. }));
         }
-        assert_eq!(
-            restarts,
-            2 * 4,
-            "tried at once, and after one, two and four hours"
-        );
+        assert_eq!(restarts, 2 * 4, "tried at once, and after one, two and four hours");
         assert_eq!(world.hash(), old);
         world.bad_generation = None;
         for _ in 0..2 * 360 {
@@ -333,11 +313,7 @@ fn a_roll_restarts_the_leader_last_and_after_it_has_handed_over() {
     let mut rolled = Vec::new();
     for _ in 0..60 {
         if let Action::Roll { name } = world.step() {
-            rolled.push((
-                name.clone(),
-                world.volumes[&name].data_of.unwrap(),
-                world.leader,
-            ));
+            rolled.push((name.clone(), world.volumes[&name].data_of.unwrap(), world.leader));
         }
     }
     assert_eq!(rolled.len(), 3, "each member restarts once");

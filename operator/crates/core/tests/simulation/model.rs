@@ -86,10 +86,7 @@ pub struct World {
 
 impl World {
     pub fn new(replicas: i32) -> Self {
-        let mut spec = ClusterSpec {
-            replicas,
-            ..ClusterSpec::default()
-        };
+        let mut spec = ClusterSpec { replicas, ..ClusterSpec::default() };
         spec.recovery.member_replacement.unhealthy_after = DurationText::from("1m");
         spec.recovery.member_replacement.max_per_hour = 100;
         Self {
@@ -195,8 +192,7 @@ impl World {
     }
 
     fn is_bad(&self, set: &Set) -> bool {
-        self.bad_generation
-            .is_some_and(|bad| set.pod_hash.contains(&hash_of(bad)))
+        self.bad_generation.is_some_and(|bad| set.pod_hash.contains(&hash_of(bad)))
     }
 
     fn is_up(&self, id: u64) -> bool {
@@ -217,11 +213,7 @@ impl World {
     }
 
     pub fn voters(&self) -> Vec<u64> {
-        self.list
-            .iter()
-            .filter(|m| !m.is_learner)
-            .map(|m| m.id)
-            .collect()
+        self.list.iter().filter(|m| !m.is_learner).map(|m| m.id).collect()
     }
 
     pub fn has_quorum(&self) -> bool {
@@ -263,18 +255,11 @@ impl World {
                 continue;
             };
             let survivor = self.identity.as_ref().and_then(|i| i.recovering.as_ref());
-            assert_eq!(
-                survivor,
-                Some(name),
-                "it goes on alone, and no task names it"
-            );
+            assert_eq!(survivor, Some(name), "it goes on alone, and no task names it");
             self.list.retain(|listed| listed.id == id);
             self.list[0].is_learner = false;
         }
-        if !self
-            .leader
-            .is_some_and(|id| self.is_up(id) && self.voters().contains(&id))
-        {
+        if !self.leader.is_some_and(|id| self.is_up(id) && self.voters().contains(&id)) {
             self.leader = self.voters().into_iter().find(|id| self.is_up(*id));
         }
         if !self.has_quorum() {
@@ -387,9 +372,7 @@ impl World {
             template_text: self.hash(),
             spec_text: self.spec_text(),
             generation: i64::try_from(self.spec_generation()).unwrap(),
-            setback: self
-                .is_set_back()
-                .then(|| ("RolledBack".to_owned(), String::new())),
+            setback: self.is_set_back().then(|| ("RolledBack".to_owned(), String::new())),
             wanted_storage_bytes: 10 << 30,
             quota_bytes: 9 << 30,
             fresh_name: format!("c-{:05}", self.next_name),
@@ -406,12 +389,7 @@ impl World {
                     safety_backup: self.safety_backup,
                 })
             }),
-            tasks: self
-                .task
-                .iter()
-                .filter(|task| !is_over(task))
-                .cloned()
-                .collect(),
+            tasks: self.task.iter().filter(|task| !is_over(task)).cloned().collect(),
             ..Observation::default()
         }
     }
@@ -422,24 +400,15 @@ impl World {
             Action::Wait(_) | Action::ApplyStaticObjects | Action::SetFinalizer { .. } => {}
             Action::CreateIdentity { seed } => {
                 assert!(self.identity.is_none() && self.formed == 0);
-                self.identity = Some(Identity {
-                    seed: seed.clone(),
-                    ..Identity::default()
-                });
+                self.identity = Some(Identity { seed: seed.clone(), ..Identity::default() });
             }
             Action::AdoptIdentity { cluster_id } => {
-                self.identity = Some(Identity {
-                    cluster_id: Some(*cluster_id),
-                    ..Identity::default()
-                });
+                self.identity =
+                    Some(Identity { cluster_id: Some(*cluster_id), ..Identity::default() });
             }
             Action::UpdateIdentity(change) => self.change_identity(seen, change),
             Action::CreateMember { name, start } => self.create(seen, name, start),
-            Action::SetStart {
-                name,
-                start,
-                member_id,
-            } => {
+            Action::SetStart { name, start, member_id } => {
                 let set = self.sets.get_mut(name).unwrap();
                 // The ConfigMap first.
                 set.start = start.clone();
@@ -461,20 +430,14 @@ impl World {
                 set.replicas = *replicas;
                 set.down = 1;
             }
-            Action::DeleteMember {
-                name,
-                deletes_claim,
-            } => {
+            Action::DeleteMember { name, deletes_claim } => {
                 self.check_no_member(name, *deletes_claim);
                 self.retire(name, *deletes_claim);
                 if !self.dies_here() {
                     self.sets.remove(name);
                 }
             }
-            Action::RetireClaim {
-                name,
-                deletes_claim,
-            } => {
+            Action::RetireClaim { name, deletes_claim } => {
                 self.check_no_member(name, *deletes_claim);
                 self.retire(name, *deletes_claim);
             }
@@ -498,11 +461,7 @@ impl World {
             }
             Action::Promote { id, .. } => {
                 if self.has_quorum() && self.is_up(*id) {
-                    self.list
-                        .iter_mut()
-                        .find(|m| m.id == *id)
-                        .unwrap()
-                        .is_learner = false;
+                    self.list.iter_mut().find(|m| m.id == *id).unwrap().is_learner = false;
                 }
             }
             Action::UpdatePeerUrl { id, peer_url, .. } => {
@@ -569,10 +528,7 @@ impl World {
 
     fn create(&mut self, seen: &Observation, name: &str, start: &Start) {
         if *start == Start::Form {
-            let is_latched = self
-                .identity
-                .as_ref()
-                .is_some_and(|i| i.cluster_id.is_some());
+            let is_latched = self.identity.as_ref().is_some_and(|i| i.cluster_id.is_some());
             assert!(!is_latched, "formed again");
         }
         // The ConfigMap is of no account without a StatefulSet.
@@ -622,10 +578,7 @@ impl World {
         let id = self.serves(name).filter(|_| self.has_quorum());
         if let Some(id) = id.filter(|id| self.voters().contains(id)) {
             let voters = self.voters();
-            let others = voters
-                .iter()
-                .filter(|v| **v != id && self.is_up(**v))
-                .count();
+            let others = voters.iter().filter(|v| **v != id && self.is_up(**v)).count();
             let settled = self
                 .sets
                 .iter()
@@ -649,10 +602,7 @@ impl World {
         let is_voter = self.voters().contains(&id);
         if is_voter {
             let others = self.voters();
-            let up = others
-                .iter()
-                .filter(|v| **v != id && self.is_up(**v))
-                .count();
+            let up = others.iter().filter(|v| **v != id && self.is_up(**v)).count();
             assert!(
                 others.len() > 1 && up >= quorum(others.len() - 1),
                 "a removal took the quorum away"
@@ -726,10 +676,7 @@ impl World {
     /// The data of a member on a lost node is missing. The node of the first member comes back: until that member has served,
     /// no other may take its place.
     pub fn lose_node(&mut self, name: &str) -> bool {
-        let is_latched = self
-            .identity
-            .as_ref()
-            .is_some_and(|i| i.cluster_id.is_some());
+        let is_latched = self.identity.as_ref().is_some_and(|i| i.cluster_id.is_some());
         let has_data = self.volumes.get(name).is_some_and(|v| v.data_of.is_some());
         let is_lost = is_latched && (!has_data || self.may_lose(name));
         if is_lost {
@@ -752,10 +699,7 @@ impl World {
         let Some(id) = self.volumes.get(name).and_then(|volume| volume.data_of) else {
             return false;
         };
-        let is_latched = self
-            .identity
-            .as_ref()
-            .is_some_and(|i| i.cluster_id.is_some());
+        let is_latched = self.identity.as_ref().is_some_and(|i| i.cluster_id.is_some());
         let voters = self.voters();
         let safe = voters
             .iter()
@@ -778,10 +722,7 @@ impl World {
         self.note(&format!("{:?} {}", decision.action, decision.why));
         self.status = decision.status.clone();
         self.act(&seen, &decision.action);
-        assert!(
-            self.formed <= 1 + self.restores,
-            "too many clusters were formed"
-        );
+        assert!(self.formed <= 1 + self.restores, "too many clusters were formed");
         // It does not die in a later action: that is a case of its own.
         self.dies_after = None;
         decision.action
@@ -899,10 +840,7 @@ impl World {
             spec: TaskSpec {
                 restore_in_place: Some(RestoreInPlaceTask {
                     accept_data_loss: "7".into(),
-                    source: Some(RestoreSource {
-                        store,
-                        artifact: "a".into(),
-                    }),
+                    source: Some(RestoreSource { store, artifact: "a".into() }),
                     safety_backup: true,
                     ..RestoreInPlaceTask::default()
                 }),

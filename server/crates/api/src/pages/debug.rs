@@ -34,11 +34,7 @@ fn variables(member: &Member) -> Answer {
     let entries = |last: u64| last + 1;
     let applied = member.applied_index();
     let committed = status.committed.map_or(0, |last| entries(last.index));
-    let state = match (
-        member.replication.is_leader(),
-        status.is_learner,
-        status.leader,
-    ) {
+    let state = match (member.replication.is_leader(), status.is_learner, status.leader) {
         (true, _, _) => "StateLeader",
         (_, true, _) => "StateLearner",
         (_, _, None) => "StateCandidate",
@@ -69,9 +65,5 @@ fn variables(member: &Member) -> Answer {
             "progress": progress,
         },
     });
-    text(
-        StatusCode::OK,
-        "application/json; charset=utf-8",
-        format!("{body:#}\n"),
-    )
+    text(StatusCode::OK, "application/json; charset=utf-8", format!("{body:#}\n"))
 }

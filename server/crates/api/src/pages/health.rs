@@ -22,12 +22,8 @@ enum Check {
 /// Whether the process should be restarted.
 const LIVE: &[Check] = &[Check::SerializableRead];
 /// Whether clients should be sent here.
-const READY: &[Check] = &[
-    Check::DataCorruption,
-    Check::SerializableRead,
-    Check::LinearizableRead,
-    Check::NonLearner,
-];
+const READY: &[Check] =
+    &[Check::DataCorruption, Check::SerializableRead, Check::LinearizableRead, Check::NonLearner];
 
 impl Check {
     const fn name(self) -> &'static str {
@@ -69,12 +65,8 @@ async fn read(member: &Member, serializable: bool) -> Result<(), RequestError> {
         }
         member.keyspace.linearize().await?;
     }
-    let request = RangeRequest {
-        limit: 1,
-        keys_only: true,
-        serializable: true,
-        ..Default::default()
-    };
+    let request =
+        RangeRequest { limit: 1, keys_only: true, serializable: true, ..Default::default() };
     member.keyspace.reader().range(&request)?;
     Ok(())
 }
@@ -144,15 +136,9 @@ fn one_check(path: &str) -> Option<&'static [Check]> {
 
 /// Counts one check of `/livez` or `/readyz`, as etcd's `recordMetrics`.
 fn count_check(kind: &str, name: &str, success: bool) {
-    METRICS
-        .health_check
-        .with_label_values(&[kind, name])
-        .set(i64::from(success));
+    METRICS.health_check.with_label_values(&[kind, name]).set(i64::from(success));
     let status = if success { "success" } else { "error" };
-    METRICS
-        .health_checks
-        .with_label_values(&[kind, name, status])
-        .inc();
+    METRICS.health_checks.with_label_values(&[kind, name, status]).inc();
 }
 
 async fn run_checks<B>(
@@ -161,11 +147,7 @@ async fn run_checks<B>(
     checks: &[Check],
     excluded: &BTreeSet<String>,
 ) -> Answer {
-    let kind = if request.uri().path().starts_with("/livez") {
-        "livez"
-    } else {
-        "readyz"
-    };
+    let kind = if request.uri().path().starts_with("/livez") { "livez" } else { "readyz" };
     let mut report = String::new();
     let mut failed = false;
     for check in checks {
@@ -188,22 +170,16 @@ async fn run_checks<B>(
     if failed {
         let code = StatusCode::SERVICE_UNAVAILABLE.as_u16();
         // A member that waits for a leader is nothing that a log should call an error.
-        tracing::warn!(
-            path,
-            reason = report,
-            "status-code" = code,
-            "Health check error"
-        );
+        tracing::warn!(path, reason = report, "status-code" = code, "Health check error");
         return error(StatusCode::SERVICE_UNAVAILABLE, &report);
     }
     if parameters(request, "verbose").is_empty() {
         report.clear();
     }
     let mut response = text(StatusCode::OK, PLAIN_TEXT, report + "ok\n");
-    response.headers_mut().insert(
-        header::X_CONTENT_TYPE_OPTIONS,
-        HeaderValue::from_static("nosniff"),
-    );
+    response
+        .headers_mut()
+        .insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response
 }
 
@@ -214,9 +190,7 @@ async fn health<B>(member: &Member, request: &Request<B>) -> Answer {
     let serializable = form_urlencoded::parse(query.as_bytes())
         .find(|(key, _)| key == "serializable")
         .is_some_and(|(_, value)| value == "true");
-    let alarm = alarms(member)
-        .into_iter()
-        .find(|alarm| !excluded.contains(alarm.as_str_name()));
+    let alarm = alarms(member).into_iter().find(|alarm| !excluded.contains(alarm.as_str_name()));
     let reason = if let Some(alarm) = alarm {
         let alarm = alarm.as_str_name();
         tracing::warn!(alarm, "serving /health false due to an alarm");
@@ -236,11 +210,7 @@ async fn health<B>(member: &Member, request: &Request<B>) -> Answer {
         Some(_) => METRICS.health_failures.inc(),
     }
     match reason {
-        None => text(
-            StatusCode::OK,
-            PLAIN_TEXT,
-            r#"{"health":"true","reason":""}"#,
-        ),
+        None => text(StatusCode::OK, PLAIN_TEXT, r#"{"health":"true","reason":""}"#),
         Some(reason) => {
             let reason = serde_json::Value::String(reason);
             let body = format!(r#"{{"health":"false","reason":{reason}}}"#);

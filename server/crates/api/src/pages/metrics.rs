@@ -15,10 +15,7 @@ pub(super) async fn answer(member: Arc<Member>) -> Answer {
     let in_flight = InFlight::start();
     let answer = scrape(member).await;
     drop(in_flight);
-    METRICS
-        .scrapes
-        .with_label_values(&[answer.status().as_str()])
-        .inc();
+    METRICS.scrapes.with_label_values(&[answer.status().as_str()]).inc();
     answer
 }
 

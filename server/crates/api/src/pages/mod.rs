@@ -37,11 +37,7 @@ pub struct HttpMember {
     #[serde(rename = "peerURLs", default)]
     pub peer_urls: Vec<String>,
     /// Whether it is a learner.
-    #[serde(
-        rename = "isLearner",
-        default,
-        skip_serializing_if = "std::ops::Not::not"
-    )]
+    #[serde(rename = "isLearner", default, skip_serializing_if = "std::ops::Not::not")]
     pub is_learner: bool,
     /// Name; empty before the member has started.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -61,10 +57,7 @@ pub struct Pages {
 impl Pages {
     /// The pages of `member`. `enable_pprof`: also those of `--enable-pprof`.
     pub const fn new(member: Arc<Member>, enable_pprof: bool) -> Self {
-        Self {
-            member,
-            enable_pprof,
-        }
+        Self { member, enable_pprof }
     }
 
     /// Answers a request on a client port.
@@ -110,19 +103,14 @@ impl Pages {
         if let Ok(id) = format!("{:x}", self.member.keyspace.cluster_id).parse() {
             headers.insert(CLUSTER_ID_HEADER, id);
         }
-        headers.insert(
-            SERVER_VERSION_HEADER,
-            header::HeaderValue::from_static(version::ETCD_VERSION),
-        );
+        headers
+            .insert(SERVER_VERSION_HEADER, header::HeaderValue::from_static(version::ETCD_VERSION));
         answer
     }
 
     fn version(&self) -> Answer {
         let directory = self.member.directory.current();
-        let cluster = directory
-            .cluster_version
-            .as_deref()
-            .unwrap_or("not_decided");
+        let cluster = directory.cluster_version.as_deref().unwrap_or("not_decided");
         let body = format!(
             r#"{{"etcdserver":"{}","etcdcluster":"{cluster}","storage":"{}"}}"#,
             version::ETCD_VERSION,

@@ -58,9 +58,7 @@ pub(super) async fn answer<B>(member: &Arc<Member>, request: &Request<B>) -> Opt
 /// The bytes of a query parameter. Empty: it is not there, or invalid.
 fn parameter<B>(request: &Request<B>, name: &str) -> Vec<u8> {
     let query = request.uri().query().unwrap_or_default();
-    let value = query
-        .split('&')
-        .find_map(|part| part.strip_prefix(name)?.strip_prefix('='));
+    let value = query.split('&').find_map(|part| part.strip_prefix(name)?.strip_prefix('='));
     let value = key_text::decode(value.unwrap_or_default());
     value.unwrap_or_default().into()
 }
@@ -80,9 +78,7 @@ async fn deletion<B>(member: &Member, request: &Request<B>) -> Result<Value, Req
     let key = parameter(request, "key");
     let identity = member
         .keyspace
-        .authorize(&credentials, |state, identity| {
-            state.check_range(identity, &key, b"")
-        })
+        .authorize(&credentials, |state, identity| state.check_range(identity, &key, b""))
         .await?;
     let revision = member.keyspace.reader().deletion(&key)?;
     member.keyspace.check_unchanged(identity.as_ref())?;

@@ -68,11 +68,7 @@ impl AppendConnection {
     /// Whether another session can use the connection.
     fn is_usable(&mut self, answer_timeout: Duration) -> bool {
         // Late answers to sessions that were dropped, and the end of the stream if it is there.
-        while let Some(answer) = self
-            .connection
-            .reader
-            .next::<peer::AppendAnswer>()
-            .now_or_never()
+        while let Some(answer) = self.connection.reader.next::<peer::AppendAnswer>().now_or_never()
         {
             self.waiting_since = None;
             self.clean &= matches!(answer, Ok(Some(_)));
@@ -80,9 +76,7 @@ impl AppendConnection {
                 break;
             }
         }
-        let overdue = self
-            .waiting_since
-            .is_some_and(|since| since.elapsed() > answer_timeout);
+        let overdue = self.waiting_since.is_some_and(|since| since.elapsed() > answer_timeout);
         self.clean && !overdue
     }
 }
@@ -97,11 +91,7 @@ enum Event {
 
 impl AppendClient {
     pub(crate) fn new(link: Arc<Link>) -> Self {
-        Self {
-            link,
-            connection: Mutex::new(None),
-            connecting: None,
-        }
+        Self { link, connection: Mutex::new(None), connecting: None }
     }
 
     /// Sends requests as they come and yields their answers in order. Ends after the last answer,
@@ -135,10 +125,7 @@ impl AppendClient {
     async fn connect(&mut self) -> std::result::Result<(), DialError> {
         let timeout = self.link.answer_timeout();
         let present = self.connection.get_mut();
-        if present
-            .as_mut()
-            .is_some_and(|connection| connection.is_usable(timeout))
-        {
+        if present.as_mut().is_some_and(|connection| connection.is_usable(timeout)) {
             return Ok(());
         }
         *present = None;
@@ -151,12 +138,8 @@ impl AppendClient {
         self.connecting = None;
         let connection =
             result.unwrap_or_else(|error| Err(DialError::Unreachable(error.to_string())))?;
-        *self.connection.get_mut() = Some(AppendConnection {
-            connection,
-            session: 0,
-            clean: true,
-            waiting_since: None,
-        });
+        *self.connection.get_mut() =
+            Some(AppendConnection { connection, session: 0, clean: true, waiting_since: None });
         Ok(())
     }
 
@@ -171,11 +154,7 @@ impl AppendClient {
         let link = self.link.clone();
         let timeout = link.answer_timeout();
         let bytes_max = link.dialer.append_bytes_max;
-        let connection = self
-            .connection
-            .get_mut()
-            .as_mut()
-            .expect("the caller has just connected");
+        let connection = self.connection.get_mut().as_mut().expect("the caller has just connected");
         connection.session += 1;
         let session = connection.session;
         let term = first.vote.leader_id.term;
@@ -349,18 +328,13 @@ fn request_from_message(message: peer::AppendRequest) -> std::result::Result<Req
 fn answer_to_message(session: u64, answer: Answer) -> peer::AppendAnswer {
     use peer::append_answer::Result as Outcome;
     let result = match answer {
-        Ok(matched) => Outcome::Matched(peer::Matched {
-            position: matched.map(log_id_to_message),
-        }),
+        Ok(matched) => Outcome::Matched(peer::Matched { position: matched.map(log_id_to_message) }),
         Err(StreamAppendError::Conflict(conflict)) => {
             Outcome::Conflict(log_id_to_message(conflict))
         }
         Err(StreamAppendError::HigherVote(vote)) => Outcome::HigherVote(vote_to_message(&vote)),
     };
-    peer::AppendAnswer {
-        session,
-        result: Some(result),
-    }
+    peer::AppendAnswer { session, result: Some(result) }
 }
 
 /// The receiving side: hands requests to the core until the connection ends.

@@ -226,10 +226,7 @@ fn read_index_to_message(answer: Result<ReadIndex, ReadIndexError>) -> peer::Rea
         index: answer
             .ok()
             .and_then(|read| read.index)
-            .map(|index| peer::LogPosition {
-                term: index.term,
-                index: index.index,
-            }),
+            .map(|index| peer::LogPosition { term: index.term, index: index.index }),
     }
 }
 
@@ -239,9 +236,7 @@ pub(crate) fn read_index_from_message(
     use peer::read_index_answer::Outcome;
     match message.outcome() {
         Outcome::Ok => Ok(ReadIndex {
-            index: message
-                .index
-                .map(|index| position(log_id_from_message(index))),
+            index: message.index.map(|index| position(log_id_from_message(index))),
             term: message.term,
         }),
         Outcome::NoLeader => Err(ReadIndexError::NoLeader),

@@ -66,10 +66,7 @@ impl std::error::Error for DialError {}
 impl DialError {
     pub(crate) fn to_peer_error(&self, member: u64) -> PeerError {
         match self {
-            Self::Unreachable(reason) => PeerError::Unreachable {
-                member,
-                reason: reason.clone(),
-            },
+            Self::Unreachable(reason) => PeerError::Unreachable { member, reason: reason.clone() },
             Self::Removed => PeerError::Removed,
         }
     }
@@ -154,11 +151,7 @@ impl Dialer {
     ) -> Result<Connection, DialError> {
         let unreachable =
             |error: io::Error| DialError::Unreachable(self.connector.describe(&error));
-        let stream = self
-            .connector
-            .connect(address.clone())
-            .await
-            .map_err(unreachable)?;
+        let stream = self.connector.connect(address.clone()).await.map_err(unreachable)?;
         let (mut reader, mut writer) = split(stream, self.counters.peer(member));
         writer.put_raw(MAGIC);
         writer.put(&peer::Hello {
@@ -169,10 +162,8 @@ impl Dialer {
             channel: channel.into(),
         });
         writer.flush().await.map_err(unreachable)?;
-        let welcome: peer::Welcome = reader
-            .expect(self.timeouts.connect)
-            .await
-            .map_err(unreachable)?;
+        let welcome: peer::Welcome =
+            reader.expect(self.timeouts.connect).await.map_err(unreachable)?;
         self.check_welcome(member, &address, &welcome)?;
         Ok(Connection { reader, writer })
     }
@@ -210,10 +201,7 @@ impl Dialer {
                     their_member = format_args!("{:x}", welcome.member),
                     "a peer refuses this member: check the peer URLs and the data directories"
                 );
-                Err(DialError::Unreachable(format!(
-                    "refused ({refusal:?}): {}",
-                    welcome.reason
-                )))
+                Err(DialError::Unreachable(format!("refused ({refusal:?}): {}", welcome.reason)))
             }
         }
     }

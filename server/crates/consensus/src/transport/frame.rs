@@ -85,10 +85,7 @@ pub struct FrameDecoder {
 
 impl Default for FrameDecoder {
     fn default() -> Self {
-        Self {
-            counters: Arc::default(),
-            message_bytes_max: MESSAGE_BYTES_MAX,
-        }
+        Self { counters: Arc::default(), message_bytes_max: MESSAGE_BYTES_MAX }
     }
 }
 
@@ -115,9 +112,7 @@ impl Decoder for FrameDecoder {
         if crc32c::crc32c(&message) != checksum {
             return Err(invalid("a frame with a wrong checksum".into()));
         }
-        self.counters
-            .bytes_received
-            .fetch_add((HEADER_BYTES + length) as u64, Ordering::Relaxed);
+        self.counters.bytes_received.fetch_add((HEADER_BYTES + length) as u64, Ordering::Relaxed);
         Ok(Some(message))
     }
 }
@@ -151,9 +146,7 @@ impl FrameReader {
         let Some(message) = message.transpose()? else {
             return Ok(None);
         };
-        M::decode(message)
-            .map(Some)
-            .map_err(|error| invalid(error.to_string()))
+        M::decode(message).map(Some).map_err(|error| invalid(error.to_string()))
     }
 
     /// The first message of a caller.
@@ -227,9 +220,7 @@ impl FrameWriter {
             }
         }
         tokio::time::timeout(timeout, self.stream.flush()).await??;
-        self.counters
-            .bytes_sent
-            .fetch_add(sent as u64, Ordering::Relaxed);
+        self.counters.bytes_sent.fetch_add(sent as u64, Ordering::Relaxed);
         if self.buffer.capacity() > BUFFER_KEPT_BYTES {
             self.buffer = BytesMut::new();
         } else {
@@ -273,16 +264,9 @@ pub(crate) fn split(
         FrameReader {
             frames: FramedRead::new(
                 reader,
-                FrameDecoder {
-                    counters: counters.clone(),
-                    ..FrameDecoder::default()
-                },
+                FrameDecoder { counters: counters.clone(), ..FrameDecoder::default() },
             ),
         },
-        FrameWriter {
-            stream: writer,
-            buffer: BytesMut::new(),
-            counters,
-        },
+        FrameWriter { stream: writer, buffer: BytesMut::new(), counters },
     )
 }

@@ -73,10 +73,7 @@ impl LeaderLoss {
             term = role.term,
             "the process of the leader has ended: electing another one"
         );
-        *self.lost.lock() = Some(peer::LeaderLossQuestion {
-            leader: sender,
-            term: role.term,
-        });
+        *self.lost.lock() = Some(peer::LeaderLossQuestion { leader: sender, term: role.term });
         self.stand_for_election(sender, role.term).await;
     }
 
@@ -121,9 +118,8 @@ impl LeaderLoss {
     async fn have_lost(&self, voters: &BTreeSet<u64>, leader: u64, term: u64) -> bool {
         let question = peer::LeaderLossQuestion { leader, term };
         let others = voters.iter().filter(|id| **id != self.member);
-        let mut answers: FuturesUnordered<_> = others
-            .map(|id| self.peers.has_lost(*id, &question))
-            .collect();
+        let mut answers: FuturesUnordered<_> =
+            others.map(|id| self.peers.has_lost(*id, &question)).collect();
         let voters_with_leader = voters.len() + 1;
         let majority = voters_with_leader / 2 + 1;
         let mut agreed = 1;
@@ -137,10 +133,7 @@ impl LeaderLoss {
     }
 
     fn is_connected(&self, sender: u64) -> bool {
-        self.connections
-            .lock()
-            .get(&sender)
-            .is_some_and(|open| *open > 0)
+        self.connections.lock().get(&sender).is_some_and(|open| *open > 0)
     }
 
     async fn has_ended(&self, member: u64) -> bool {

@@ -38,10 +38,7 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
 
     async fn new_client(&mut self, target: u64, _node: &EmptyNode) -> PeerNetwork {
         let link = self.peers.link(target);
-        PeerNetwork {
-            append: AppendClient::new(link.clone()),
-            link,
-        }
+        PeerNetwork { append: AppendClient::new(link.clone()), link }
     }
 }
 
@@ -59,11 +56,7 @@ impl PeerNetwork {
         timeout: Duration,
     ) -> Result<M, RPCError<TypeConfig>> {
         let body = control::encode(request);
-        let answer = self
-            .link
-            .control(method, body, timeout)
-            .await
-            .map_err(unreachable)?;
+        let answer = self.link.control(method, body, timeout).await.map_err(unreachable)?;
         control::decode(answer).map_err(unreachable)
     }
 }
@@ -78,10 +71,8 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
         let input = Box::pin(futures::stream::once(async { rpc }));
         let mut answers = self.append.stream(input).await?;
-        let answer = answers
-            .next()
-            .await
-            .ok_or_else(|| unreachable("the append has no answer"))??;
+        let answer =
+            answers.next().await.ok_or_else(|| unreachable("the append has no answer"))??;
         Ok(answer.into())
     }
 
@@ -110,9 +101,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let request = control::vote_request_to_message(&rpc);
-        let answer = self
-            .control(method::VOTE, &request, option.soft_ttl())
-            .await?;
+        let answer = self.control(method::VOTE, &request, option.soft_ttl()).await?;
         control::vote_answer_from_message(answer).map_err(unreachable)
     }
 
@@ -122,9 +111,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let request = control::vote_request_to_message(&rpc);
-        let answer = self
-            .control(method::PRE_VOTE, &request, option.soft_ttl())
-            .await?;
+        let answer = self.control(method::PRE_VOTE, &request, option.soft_ttl()).await?;
         control::vote_answer_from_message(answer).map_err(unreachable)
     }
 
@@ -148,9 +135,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
         let request = control::transfer_request_to_message(&req);
         let timeout = self.link.dialer.timeouts.transfer;
-        let answer = self
-            .control(method::TRANSFER_LEADER, &request, timeout)
-            .await?;
+        let answer = self.control(method::TRANSFER_LEADER, &request, timeout).await?;
         control::transfer_answer_from_message(answer).map_err(unreachable)
     }
 

@@ -94,11 +94,7 @@ pub(crate) struct Peers {
 impl Peers {
     /// `runtime` is where connections live.
     pub(crate) fn new(dialer: Arc<Dialer>, runtime: Handle) -> Self {
-        Self {
-            dialer,
-            runtime,
-            links: Mutex::new(BTreeMap::new()),
-        }
+        Self { dialer, runtime, links: Mutex::new(BTreeMap::new()) }
     }
 
     pub(crate) fn link(&self, member: u64) -> Arc<Link> {
@@ -133,9 +129,7 @@ impl Peers {
 
     /// Drops the links to removed members.
     pub(crate) fn forget_removed(&self) {
-        self.links
-            .lock()
-            .retain(|member, _| !self.dialer.directory.is_removed(*member));
+        self.links.lock().retain(|member, _| !self.dialer.directory.is_removed(*member));
     }
 
     pub(crate) async fn call(

@@ -54,12 +54,7 @@ impl RpcClient {
     pub(crate) fn start(dialer: Arc<Dialer>, member: u64, channel: peer::Channel) -> Self {
         let (calls, receiver) = mpsc::channel(CALLS_UNSENT_MAX);
         let reset = Arc::new(Notify::new());
-        let client = Client {
-            dialer,
-            member,
-            channel,
-            reset: reset.clone(),
-        };
+        let client = Client { dialer, member, channel, reset: reset.clone() };
         tokio::spawn(client.run(receiver));
         Self { calls, reset }
     }
@@ -72,19 +67,13 @@ impl RpcClient {
         timeout: Duration,
     ) -> Result<Bytes, PeerError> {
         let (answer, receiver) = oneshot::channel();
-        let call = Call {
-            method,
-            body,
-            answer,
-        };
+        let call = Call { method, body, answer };
         let answered = async {
             let sent = self.calls.send(call).await;
             sent.map_err(|_| PeerError::Stopped)?;
             receiver.await.unwrap_or(Err(PeerError::ConnectionLost))
         };
-        tokio::time::timeout(timeout, answered)
-            .await
-            .unwrap_or(Err(PeerError::TimedOut))
+        tokio::time::timeout(timeout, answered).await.unwrap_or(Err(PeerError::TimedOut))
     }
 
     /// Gives the connection up, for callers that detect a dead connection before the kernel does.
@@ -236,11 +225,7 @@ fn enqueue(writer: &mut FrameWriter, pending: &Pending, next_id: &mut u64, call:
         return;
     }
     *next_id += 1;
-    writer.put(&peer::CallRequest {
-        id: *next_id,
-        method: call.method,
-        body: call.body,
-    });
+    writer.put(&peer::CallRequest { id: *next_id, method: call.method, body: call.body });
     let mut pending = pending.lock();
     if pending.len() >= FORGOTTEN_CALLS && pending.len().is_power_of_two() {
         pending.retain(|_, answer| !answer.is_closed());
@@ -252,10 +237,7 @@ async fn read_answers(mut reader: FrameReader, pending: Pending, received: Arc<A
     let note_received = || {
         received.fetch_add(1, Ordering::Relaxed);
     };
-    while let Ok(Some(answer)) = reader
-        .next_reporting::<peer::CallAnswer>(note_received)
-        .await
-    {
+    while let Ok(Some(answer)) = reader.next_reporting::<peer::CallAnswer>(note_received).await {
         note_received();
         let Some(waiting) = pending.lock().remove(&answer.id) else {
             continue;
@@ -319,10 +301,7 @@ pub(crate) async fn serve_calls(connection: Connection, handler: CallHandler) {
         tokio::spawn(async move {
             let result = work.await;
             // The permit travels with the answer, so that unread answers hold it.
-            let answer = peer::CallAnswer {
-                id: request.id,
-                result: Some(result),
-            };
+            let answer = peer::CallAnswer { id: request.id, result: Some(result) };
             let _ = answers.send((answer, Some(permit))).await;
         });
     }
@@ -330,10 +309,7 @@ pub(crate) async fn serve_calls(connection: Connection, handler: CallHandler) {
 
 /// The answer to a ping, also to one that was not read yet.
 fn pong() -> peer::CallAnswer {
-    peer::CallAnswer {
-        id: PING_ID,
-        result: Some(peer::call_answer::Result::Body(Bytes::new())),
-    }
+    peer::CallAnswer { id: PING_ID, result: Some(peer::call_answer::Result::Body(Bytes::new())) }
 }
 
 async fn write_answers(

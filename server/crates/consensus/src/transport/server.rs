@@ -85,10 +85,7 @@ impl PeerServer {
         let hello = reader.hello(NEGOTIATION_TIMEOUT).await.ok()?;
         let (refusal, reason) = self.judge(&hello);
         if refusal != peer::Refusal::Accepted {
-            self.dialer
-                .counters
-                .connections_refused
-                .fetch_add(1, Ordering::Relaxed);
+            self.dialer.counters.connections_refused.fetch_add(1, Ordering::Relaxed);
             tracing::warn!(
                 sender = format_args!("{:x}", hello.sender),
                 their_cluster = format_args!("{:x}", hello.cluster_id),
@@ -143,11 +140,7 @@ impl PeerServer {
     }
 
     async fn serve(self: Arc<Self>, identified: IdentifiedConnection) {
-        let IdentifiedConnection {
-            connection,
-            sender,
-            channel,
-        } = identified;
+        let IdentifiedConnection { connection, sender, channel } = identified;
         match channel {
             peer::Channel::Append => {
                 self.leader_loss.connection_began(sender);

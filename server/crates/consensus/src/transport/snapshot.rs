@@ -48,9 +48,7 @@ fn unreachable(reason: impl ToString) -> SendError {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    tokio::task::spawn_blocking(work)
-        .await
-        .map_err(io::Error::other)?
+    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
 /// Sends a snapshot and waits until it is installed or refused.
@@ -60,11 +58,8 @@ pub(crate) async fn send(
     snapshot: SnapshotOf<TypeConfig, SnapshotFiles>,
 ) -> Result<SnapshotResponse<TypeConfig>, SendError> {
     let sending = link.counters.snapshots_sent.start();
-    let connection = link
-        .dialer
-        .dial(link.member, peer::Channel::Snapshot)
-        .await
-        .map_err(unreachable)?;
+    let connection =
+        link.dialer.dial(link.member, peer::Channel::Snapshot).await.map_err(unreachable)?;
     let answer = transfer(link, connection, vote, snapshot)
         .await
         .inspect_err(|error| {
@@ -76,10 +71,7 @@ pub(crate) async fn send(
         })
         .map_err(unreachable)?;
     sending.succeed();
-    link.dialer
-        .counters
-        .snapshots_sent
-        .fetch_add(1, Ordering::Relaxed);
+    link.dialer.counters.snapshots_sent.fetch_add(1, Ordering::Relaxed);
     Ok(SnapshotResponse::new(answer))
 }
 
@@ -89,29 +81,21 @@ async fn transfer(
     vote: RaftVote,
     snapshot: SnapshotOf<TypeConfig, SnapshotFiles>,
 ) -> io::Result<RaftVote> {
-    let Connection {
-        mut reader,
-        mut writer,
-    } = connection;
+    let Connection { mut reader, mut writer } = connection;
     let timeout = link.dialer.timeouts.snapshot_progress;
     // The files stay whole until `snapshot` is dropped, at the end of this function.
     let directory = snapshot.snapshot.directory.clone();
     let listed = directory.clone();
     let files = blocking(move || list_files(&listed)).await?;
-    writer.put(&frame(peer::snapshot_frame::Frame::Start(
-        peer::SnapshotStart {
-            vote: Some(vote_to_message(&vote)),
-            position: snapshot.meta.last_log_id.map(log_id_to_message),
-            membership: Some(stored_membership_to_message(&snapshot.meta.last_membership)),
-            files: files
-                .iter()
-                .map(|(name, size)| peer::SnapshotFile {
-                    name: name.clone(),
-                    size: *size,
-                })
-                .collect(),
-        },
-    )));
+    writer.put(&frame(peer::snapshot_frame::Frame::Start(peer::SnapshotStart {
+        vote: Some(vote_to_message(&vote)),
+        position: snapshot.meta.last_log_id.map(log_id_to_message),
+        membership: Some(stored_membership_to_message(&snapshot.meta.last_membership)),
+        files: files
+            .iter()
+            .map(|(name, size)| peer::SnapshotFile { name: name.clone(), size: *size })
+            .collect(),
+    })));
     writer.flush_within(timeout).await?;
 
     let mut checksums = Vec::with_capacity(files.len());
@@ -133,16 +117,14 @@ async fn transfer(
             file = returned;
             checksum = crc32c::crc32c_append(checksum, &data);
             left -= length as u64;
-            writer.put(&frame(peer::snapshot_frame::Frame::Chunk(
-                peer::SnapshotChunk { data: data.into() },
-            )));
+            writer.put(&frame(peer::snapshot_frame::Frame::Chunk(peer::SnapshotChunk {
+                data: data.into(),
+            })));
             writer.flush_within(timeout).await?;
         }
         checksums.push(checksum);
     }
-    writer.put(&frame(peer::snapshot_frame::Frame::End(
-        peer::SnapshotEnd { checksums },
-    )));
+    writer.put(&frame(peer::snapshot_frame::Frame::End(peer::SnapshotEnd { checksums })));
     writer.flush_within(timeout).await?;
 
     loop {
@@ -248,9 +230,7 @@ impl SnapshotService {
                 }
             }
         };
-        installed
-            .map(|response| response.vote)
-            .map_err(io::Error::other)
+        installed.map(|response| response.vote).map_err(io::Error::other)
     }
 
     /// Returns the vote of the sender, the snapshot, and the directory in which it is.
@@ -266,9 +246,7 @@ impl SnapshotService {
             return Err(io::Error::other("too many files"));
         }
         let vote = vote_from_message(
-            start
-                .vote
-                .ok_or_else(|| io::Error::other("a snapshot without a vote"))?,
+            start.vote.ok_or_else(|| io::Error::other("a snapshot without a vote"))?,
         );
         let meta = SnapshotMeta {
             last_log_id: start.position.map(log_id_from_message),
@@ -281,11 +259,8 @@ impl SnapshotService {
         let directory =
             blocking(move || state_machine.incoming_directory().map_err(io::Error::other)).await?;
         let incoming = Incoming(directory.clone());
-        self.receive_files(connection, &directory, start.files)
-            .await?;
-        self.counters
-            .snapshots_received
-            .fetch_add(1, Ordering::Relaxed);
+        self.receive_files(connection, &directory, start.files).await?;
+        self.counters.snapshots_received.fetch_add(1, Ordering::Relaxed);
         let snapshot = Snapshot {
             snapshot: SnapshotFiles {
                 applied: AppliedState {
@@ -364,9 +339,7 @@ async fn answer(
     connection: &mut Connection,
     result: peer::snapshot_answer::Result,
 ) -> io::Result<()> {
-    connection.writer.put(&peer::SnapshotAnswer {
-        result: Some(result),
-    });
+    connection.writer.put(&peer::SnapshotAnswer { result: Some(result) });
     connection.writer.flush_within(WORKING_INTERVAL).await
 }
 
@@ -379,9 +352,6 @@ pub fn plain_name(name: &str) -> io::Result<&Path> {
     let mut components = path.components();
     match (components.next(), components.next()) {
         (Some(Component::Normal(only)), None) if only == path.as_os_str() => Ok(path),
-        _ => Err(io::Error::new(
-            io::ErrorKind::InvalidData,
-            format!("not a file name: {name:?}"),
-        )),
+        _ => Err(io::Error::new(io::ErrorKind::InvalidData, format!("not a file name: {name:?}"))),
     }
 }

@@ -57,12 +57,7 @@ pub struct TcpConnector;
 impl Connector for TcpConnector {
     fn connect(&self, address: PeerAddress) -> BoxFuture<'static, io::Result<BoxedStream>> {
         Box::pin(async move {
-            let PeerAddress::Tcp {
-                host,
-                port,
-                encrypted: false,
-            } = &address
-            else {
+            let PeerAddress::Tcp { host, port, encrypted: false } = &address else {
                 return Err(io::Error::new(
                     io::ErrorKind::Unsupported,
                     format!("{address} is not plain TCP"),

@@ -39,10 +39,7 @@ impl BlockableDisk {
     }
 
     fn wrap(&self, file: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
-        Arc::new(BlockableFile {
-            file,
-            blocked: self.blocked.clone(),
-        })
+        Arc::new(BlockableFile { file, blocked: self.blocked.clone() })
     }
 }
 
@@ -106,10 +103,7 @@ impl DiskFile for BlockableFile {
 
 /// Three members; the disk of each can be blocked.
 async fn cluster() -> (Cluster, Vec<BlockableDisk>) {
-    let options = ConsensusOptions {
-        in_flight_bytes_max: IN_FLIGHT_BYTES_MAX,
-        ..test_options()
-    };
+    let options = ConsensusOptions { in_flight_bytes_max: IN_FLIGHT_BYTES_MAX, ..test_options() };
     let mut cluster = Cluster::new(options.clone());
     let mut disks = Vec::new();
     for member in 1..=3 {
@@ -120,10 +114,7 @@ async fn cluster() -> (Cluster, Vec<BlockableDisk>) {
             queue_bytes_max: QUEUE_BYTES_MAX,
             ..LogOptions::default()
         };
-        let identity = LogIdentity {
-            cluster_id: CLUSTER,
-            member_id: member,
-        };
+        let identity = LogIdentity { cluster_id: CLUSTER, member_id: member };
         let log_disk = Arc::new(disk.clone());
         let log = RaftLog::open(log_disk, &directory.join("log"), identity, log_options).unwrap();
         form_cluster(&log, member, [1, 2, 3].into()).unwrap();
@@ -184,10 +175,7 @@ async fn a_blocked_disk_of_a_follower_holds_up_nobody_else() {
     let follower = leader % 3 + 1;
     disks[follower as usize - 1].set_blocked(true);
     for proposal in propose_all(&cluster, leader) {
-        in_time("a write is answered", proposal)
-            .await
-            .unwrap()
-            .unwrap();
+        in_time("a write is answered", proposal).await.unwrap().unwrap();
     }
     assert_eq!(*cluster.member(follower).handler_calls.fatal.lock(), None);
     disks[follower as usize - 1].set_blocked(false);

@@ -86,10 +86,8 @@ impl PeerHandler for HandlerCalls {
             match method {
                 FORWARD => {
                     let consensus = consensus.ok_or("not started")?;
-                    let position = consensus
-                        .propose(body)
-                        .await
-                        .map_err(|error| error.to_string())?;
+                    let position =
+                        consensus.propose(body).await.map_err(|error| error.to_string())?;
                     let index = position.index;
                     Ok(Bytes::copy_from_slice(&index.to_le_bytes()))
                 }
@@ -226,15 +224,12 @@ impl Cluster {
 
     /// Waits until all reachable members agree on a leader.
     pub async fn leader(&self) -> u64 {
-        self.leader_among(self.members.keys().copied().collect())
-            .await
+        self.leader_among(self.members.keys().copied().collect()).await
     }
 
     pub async fn leader_among(&self, members: Vec<u64>) -> u64 {
         let agreed = eventually_or_none(|| {
-            let mut named = members
-                .iter()
-                .map(|member| self.consensus(*member).leader());
+            let mut named = members.iter().map(|member| self.consensus(*member).leader());
             let leader = named.next()??;
             let agreed = named.all(|other| other == Some(leader));
             // A leader that was stopped is named for a while.
@@ -291,11 +286,8 @@ impl Cluster {
         eventually("the members have applied the same", || {
             let mut all = self.members.values().map(|member| member.toy.commands());
             let first = all.next()?;
-            let applied: BTreeSet<u64> = self
-                .members
-                .values()
-                .map(|member| member.consensus.applied_index())
-                .collect();
+            let applied: BTreeSet<u64> =
+                self.members.values().map(|member| member.consensus.applied_index()).collect();
             (applied.len() == 1 && all.all(|other| other == first)).then_some(())
         })
         .await;
@@ -343,14 +335,8 @@ impl Cluster {
 }
 
 pub fn open_log(directory: &Path, member: u64) -> RaftLog {
-    let options = LogOptions {
-        segment_bytes: 1024 * 1024,
-        ..LogOptions::default()
-    };
-    let identity = LogIdentity {
-        cluster_id: CLUSTER,
-        member_id: member,
-    };
+    let options = LogOptions { segment_bytes: 1024 * 1024, ..LogOptions::default() };
+    let identity = LogIdentity { cluster_id: CLUSTER, member_id: member };
     RaftLog::open(Arc::new(RealDisk), directory, identity, options).unwrap()
 }
 
@@ -378,10 +364,7 @@ pub fn start_member_with(
     network: &Arc<Network>,
     log: impl EntryLog,
 ) -> Result<Member, StartError> {
-    let options = ConsensusOptions {
-        member_id: member,
-        ..options.clone()
-    };
+    let options = ConsensusOptions { member_id: member, ..options.clone() };
     let toy = Arc::new(Toy::open(&directory.join("toy")));
     let handler_calls = Arc::new(HandlerCalls::default());
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -398,14 +381,8 @@ pub fn start_member_with(
         options,
         log,
         toy.clone(),
-        Arc::new(Directory {
-            network: network.clone(),
-            toy: toy.clone(),
-        }),
-        Arc::new(CuttableConnector {
-            network: network.clone(),
-            member,
-        }),
+        Arc::new(Directory { network: network.clone(), toy: toy.clone() }),
+        Arc::new(CuttableConnector { network: network.clone(), member }),
         move || {
             listener.set_nonblocking(true)?;
             Ok(vec![Box::new(SharedTcpListener {
@@ -416,9 +393,5 @@ pub fn start_member_with(
         handler_calls.clone(),
     )?;
     let _ = handler_calls.consensus.set(consensus.clone());
-    Ok(Member {
-        consensus,
-        toy,
-        handler_calls,
-    })
+    Ok(Member { consensus, toy, handler_calls })
 }

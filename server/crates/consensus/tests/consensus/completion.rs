@@ -6,9 +6,7 @@ use metastore_consensus::completion::{Batch, Dropped, Mailbox, question};
 
 #[test]
 fn answers_reach_a_thread_with_a_mailbox_alone_and_in_batches() {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .build()
-        .unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     runtime.block_on(async {
         Mailbox::open();
         for batched in [false, true] {

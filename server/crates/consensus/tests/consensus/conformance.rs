@@ -21,11 +21,7 @@ struct MayBeginAnywhere(RaftLog);
 impl EntryLog for MayBeginAnywhere {
     fn read(&self, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<LogEntry>> {
         EntryLog::read(&self.0, from, to, max_bytes).or_else(|error| {
-            if from == 0 && to > 1 {
-                EntryLog::read(&self.0, 1, to, max_bytes)
-            } else {
-                Err(error)
-            }
+            if from == 0 && to > 1 { EntryLog::read(&self.0, 1, to, max_bytes) } else { Err(error) }
         })
     }
 
@@ -37,10 +33,7 @@ impl EntryLog for MayBeginAnywhere {
         if let (None, Some(first)) = (self.0.state().last, entries.first())
             && first.index > 1
         {
-            let before = LogPosition {
-                term: first.term,
-                index: first.index - 1,
-            };
+            let before = LogPosition { term: first.term, index: first.index - 1 };
             self.0.purge(before, Box::new(|result| result.unwrap()));
         }
         self.0.append(entries, done);
@@ -87,8 +80,5 @@ impl StoreBuilder<TypeConfig, LogAdapter, StateMachineAdapter, tempfile::TempDir
 
 #[test]
 fn the_log_and_the_state_machine_adapter_pass_openrafts_suite() {
-    tokio::runtime::Runtime::new()
-        .unwrap()
-        .block_on(Suite::test_all(Builder))
-        .unwrap();
+    tokio::runtime::Runtime::new().unwrap().block_on(Suite::test_all(Builder)).unwrap();
 }

@@ -30,11 +30,7 @@ async fn a_follower_that_was_away_catches_up() {
     cluster.start(follower);
     cluster.converge().await;
     assert_eq!(cluster.member(follower).toy.commands().len(), 510);
-    assert_eq!(
-        cluster.leader().await,
-        leader,
-        "a returning follower does not change the leader"
-    );
+    assert_eq!(cluster.leader().await, leader, "a returning follower does not change the leader");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -78,10 +74,7 @@ async fn a_dead_follower_is_tried_again_with_pauses() {
     };
     // Past the first quick attempts.
     let before = attempts(&cluster);
-    eventually("the leader notices", || {
-        (attempts(&cluster) > before + 5).then_some(())
-    })
-    .await;
+    eventually("the leader notices", || (attempts(&cluster) > before + 5).then_some(())).await;
     let (before, started) = (attempts(&cluster), Instant::now());
     while started.elapsed() < Duration::from_secs(2) {
         cluster.propose("meanwhile").await;
@@ -90,10 +83,7 @@ async fn a_dead_follower_is_tried_again_with_pauses() {
     let rate = (attempts(&cluster) - before) as f64 / started.elapsed().as_secs_f64();
     // A heartbeat each 100 ms and a replication each 500 ms, two counts for each: 24 per second.
     assert!(rate < 60.0, "{rate} attempts per second");
-    assert_eq!(
-        cluster.leader_among(vec![leader, follower % 3 + 1]).await,
-        leader
-    );
+    assert_eq!(cluster.leader_among(vec![leader, follower % 3 + 1]).await, leader);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -119,11 +109,7 @@ async fn an_isolated_leader_reports_no_leader_and_follows_after_the_repair() {
     );
     let others: Vec<u64> = (1..=3).filter(|member| *member != leader).collect();
     let next = cluster.leader_among(others).await;
-    cluster
-        .consensus(next)
-        .propose(Bytes::from_static(b"during"))
-        .await
-        .unwrap();
+    cluster.consensus(next).propose(Bytes::from_static(b"during")).await.unwrap();
     cluster.network.heal();
     cluster.converge().await;
     assert_eq!(cluster.leader().await, next);
@@ -148,21 +134,13 @@ async fn an_isolated_follower_reports_no_leader_and_disturbs_nobody() {
     // Long enough for some campaigns.
     let started = Instant::now();
     while started.elapsed() < Duration::from_secs(2) {
-        cluster
-            .consensus(leader)
-            .propose(Bytes::from_static(b"meanwhile"))
-            .await
-            .unwrap();
+        cluster.consensus(leader).propose(Bytes::from_static(b"meanwhile")).await.unwrap();
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     cluster.network.heal();
     cluster.converge().await;
     assert_eq!(cluster.leader().await, leader);
-    assert_eq!(
-        cluster.consensus(follower).term(),
-        term,
-        "pre-vote keeps the term"
-    );
+    assert_eq!(cluster.consensus(follower).term(), term, "pre-vote keeps the term");
     // Heartbeats come through again, on a new connection: the old one is a black hole.
     eventually("the leader hears the follower's heartbeats", || {
         let progress = cluster.consensus(leader).progress();
@@ -186,10 +164,7 @@ async fn a_call_over_a_dead_connection_fails_soon_and_the_next_one_works() {
     let started = Instant::now();
     let lost = call().await;
     assert!(
-        matches!(
-            lost,
-            Err(PeerError::ConnectionLost | PeerError::Unreachable { .. })
-        ),
+        matches!(lost, Err(PeerError::ConnectionLost | PeerError::Unreachable { .. })),
         "{lost:?}"
     );
     assert!(started.elapsed() < PATIENCE / 3, "{:?}", started.elapsed());
@@ -206,17 +181,11 @@ async fn the_leadership_is_not_handed_to_a_member_that_does_not_answer() {
     eventually("the leader misses the target", || {
         let progress = cluster.consensus(leader).progress();
         let target = progress.iter().find(|peer| peer.id == target)?;
-        target
-            .last_contact
-            .is_none_or(|age| age > test_options().election_timeout)
-            .then_some(())
+        target.last_contact.is_none_or(|age| age > test_options().election_timeout).then_some(())
     })
     .await;
     assert_eq!(
-        cluster
-            .consensus(leader)
-            .transfer_leader(target, PATIENCE)
-            .await,
+        cluster.consensus(leader).transfer_leader(target, PATIENCE).await,
         Err(TransferError::Unreachable(target))
     );
     cluster.propose("still").await;
@@ -230,15 +199,9 @@ async fn a_failed_transfer_does_not_stop_writes() {
     // The target is still thought to be well when the transfer begins.
     cluster.network.isolate(target);
     let timeout = Duration::from_millis(400);
-    let result = cluster
-        .consensus(leader)
-        .transfer_leader(target, timeout)
-        .await;
+    let result = cluster.consensus(leader).transfer_leader(target, timeout).await;
     assert!(
-        matches!(
-            result,
-            Err(TransferError::TimedOut(_) | TransferError::Unreachable(_))
-        ),
+        matches!(result, Err(TransferError::TimedOut(_) | TransferError::Unreachable(_))),
         "{result:?}"
     );
     cluster.network.heal();
@@ -338,10 +301,9 @@ async fn a_failing_log_is_fatal_and_acknowledges_nothing() {
     failed.store(true, Ordering::Relaxed);
     let proposed = cluster.consensus(1).propose(Bytes::from_static(b"after"));
     assert!(in_time("an answer", proposed).await.is_err());
-    let message = eventually("the owner is told", || {
-        cluster.member(1).handler_calls.fatal.lock().clone()
-    })
-    .await;
+    let message =
+        eventually("the owner is told", || cluster.member(1).handler_calls.fatal.lock().clone())
+            .await;
     assert!(message.contains("the disk is gone"), "{message}");
     assert_eq!(cluster.member(1).toy.commands(), ["before"]);
 }
@@ -352,11 +314,7 @@ async fn a_leader_works_while_its_disk_reads_old_entries() {
     let directory = cluster.directory.path().join("1");
     let files = Arc::new(tokio::sync::Mutex::new(()));
     let real = new_log(&directory.join("log"), 1, [1].into());
-    let log = FailingLog {
-        log: real.clone(),
-        failed: Arc::default(),
-        files: files.clone(),
-    };
+    let log = FailingLog { log: real.clone(), failed: Arc::default(), files: files.clone() };
     let member = start_member_with(&test_options(), 1, &directory, &cluster.network, log).unwrap();
     cluster.members.insert(1, member);
     let old = cluster.propose("old").await.index;
@@ -380,10 +338,7 @@ async fn a_member_of_another_cluster_is_refused() {
     let cluster = Cluster::of(1, test_options()).await;
     let elsewhere = tempfile::tempdir().unwrap();
     // Own data directory, same network: its directory says that member 1 is its peer.
-    let options = ConsensusOptions {
-        cluster_id: CLUSTER + 1,
-        ..test_options()
-    };
+    let options = ConsensusOptions { cluster_id: CLUSTER + 1, ..test_options() };
     let log = new_log(&elsewhere.path().join("log"), 2, [1, 2].into());
     let network = &cluster.network;
     let foreign = start_member_with(&options, 2, elsewhere.path(), network, log).unwrap();

@@ -14,10 +14,7 @@ async fn a_cluster_of_one_grows_to_three_by_learners() {
     cluster.propose_many(100).await;
     for member in [2, 3] {
         cluster.start(member);
-        cluster
-            .change(1, MembershipChange::AddLearner(member))
-            .await
-            .unwrap();
+        cluster.change(1, MembershipChange::AddLearner(member)).await.unwrap();
         let last = cluster.propose(format!("learner {member}")).await;
         eventually("the learner has caught up", || {
             let progress = cluster.consensus(1).progress();
@@ -32,10 +29,7 @@ async fn a_cluster_of_one_grows_to_three_by_learners() {
         .await;
         // Learners serve linearizable reads, too, as far as consensus is concerned.
         assert!(!cluster.read(member).await.is_empty());
-        cluster
-            .change(1, MembershipChange::Promote(member))
-            .await
-            .unwrap();
+        cluster.change(1, MembershipChange::Promote(member)).await.unwrap();
     }
     cluster.converge().await;
     let status = cluster.consensus(1).status();
@@ -58,11 +52,7 @@ async fn impossible_changes_are_refused_with_their_reason() {
         (Remove(5), ChangeError::NotFound(5)),
         (Remove(1), ChangeError::LastVoter),
     ] {
-        assert_eq!(
-            cluster.change(1, impossible).await,
-            Err(error),
-            "{impossible:?}"
-        );
+        assert_eq!(cluster.change(1, impossible).await, Err(error), "{impossible:?}");
     }
     cluster.start(2);
     cluster.change(1, AddLearner(2)).await.unwrap();
@@ -70,37 +60,19 @@ async fn impossible_changes_are_refused_with_their_reason() {
         (cluster.consensus(2).leader() == Some(1)).then_some(())
     })
     .await;
-    assert_eq!(
-        cluster.change(2, Remove(1)).await,
-        Err(ChangeError::NotLeader { leader: Some(1) })
-    );
+    assert_eq!(cluster.change(2, Remove(1)).await, Err(ChangeError::NotLeader { leader: Some(1) }));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_change_without_a_majority_times_out() {
-    let options = ConsensusOptions {
-        change_timeout: Duration::from_millis(500),
-        ..test_options()
-    };
+    let options = ConsensusOptions { change_timeout: Duration::from_millis(500), ..test_options() };
     let cluster = Cluster::of(1, options).await;
     // Member 9 does not run, so the new quorum of two is never there.
-    cluster
-        .change(1, MembershipChange::AddLearner(9))
-        .await
-        .unwrap();
-    assert_eq!(
-        cluster.change(1, MembershipChange::Promote(9)).await,
-        Err(ChangeError::TimedOut)
-    );
+    cluster.change(1, MembershipChange::AddLearner(9)).await.unwrap();
+    assert_eq!(cluster.change(1, MembershipChange::Promote(9)).await, Err(ChangeError::TimedOut));
     // The sole voter's short cut must not answer any more.
     let read = in_time("a read", cluster.consensus(1).read_index()).await;
-    assert!(
-        matches!(
-            read,
-            Err(ReadIndexError::TimedOut | ReadIndexError::NoLeader)
-        ),
-        "{read:?}"
-    );
+    assert!(matches!(read, Err(ReadIndexError::TimedOut | ReadIndexError::NoLeader)), "{read:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -108,19 +80,12 @@ async fn a_removed_voter_is_told() {
     let cluster = Cluster::of(3, test_options()).await;
     let leader = cluster.leader().await;
     let removed = leader % 3 + 1;
-    cluster
-        .change(leader, MembershipChange::Remove(removed))
-        .await
-        .unwrap();
+    cluster.change(leader, MembershipChange::Remove(removed)).await.unwrap();
     eventually("the removed member is told", || {
         (*cluster.member(removed).handler_calls.removed.lock()).then_some(())
     })
     .await;
-    cluster
-        .consensus(leader)
-        .propose(Bytes::from_static(b"on"))
-        .await
-        .unwrap();
+    cluster.consensus(leader).propose(Bytes::from_static(b"on")).await.unwrap();
     assert!(!*cluster.member(leader).handler_calls.removed.lock());
 }
 
@@ -128,18 +93,12 @@ async fn a_removed_voter_is_told() {
 async fn a_removed_learner_is_told() {
     let mut cluster = Cluster::of(1, test_options()).await;
     cluster.start(2);
-    cluster
-        .change(1, MembershipChange::AddLearner(2))
-        .await
-        .unwrap();
+    cluster.change(1, MembershipChange::AddLearner(2)).await.unwrap();
     eventually("the learner hears of the leader", || {
         (cluster.consensus(2).leader() == Some(1)).then_some(())
     })
     .await;
-    cluster
-        .change(1, MembershipChange::Remove(2))
-        .await
-        .unwrap();
+    cluster.change(1, MembershipChange::Remove(2)).await.unwrap();
     eventually("the removed learner is told", || {
         (*cluster.member(2).handler_calls.removed.lock()).then_some(())
     })
@@ -150,15 +109,10 @@ async fn a_removed_learner_is_told() {
 async fn a_leader_that_removes_itself_makes_room() {
     let cluster = Cluster::of(3, test_options()).await;
     let leader = cluster.leader().await;
-    cluster
-        .change(leader, MembershipChange::Remove(leader))
-        .await
-        .unwrap();
+    cluster.change(leader, MembershipChange::Remove(leader)).await.unwrap();
     // It leads for a moment longer.
     assert_eq!(
-        cluster
-            .change(leader, MembershipChange::AddLearner(4))
-            .await,
+        cluster.change(leader, MembershipChange::AddLearner(4)).await,
         Err(ChangeError::NotLeader { leader: None }),
         "a removed leader changes nothing"
     );
@@ -168,12 +122,9 @@ async fn a_leader_that_removes_itself_makes_room() {
         (named != leader && cluster.consensus(others[1]).leader() == Some(named)).then_some(named)
     })
     .await;
-    in_time(
-        "a proposal",
-        cluster.consensus(next).propose(Bytes::from_static(b"on")),
-    )
-    .await
-    .unwrap();
+    in_time("a proposal", cluster.consensus(next).propose(Bytes::from_static(b"on")))
+        .await
+        .unwrap();
     eventually("the removed leader is told", || {
         (*cluster.member(leader).handler_calls.removed.lock()).then_some(())
     })

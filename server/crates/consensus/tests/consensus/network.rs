@@ -67,13 +67,7 @@ impl Connector for CuttableConnector {
                 return std::future::pending().await;
             }
             let stream = TcpConnector.connect(address).await?;
-            Ok(Box::new(Cuttable {
-                stream,
-                network,
-                from,
-                to,
-                dead: false,
-            }) as BoxedStream)
+            Ok(Box::new(Cuttable { stream, network, from, to, dead: false }) as BoxedStream)
         })
     }
 }

@@ -54,10 +54,7 @@ async fn a_restarted_member_applies_its_log_again() {
     cluster.stop(1).await;
     cluster.start(1);
     assert_eq!(cluster.read(1).await, before);
-    assert!(
-        cluster.consensus(1).term() > term,
-        "a restarted leader must win again"
-    );
+    assert!(cluster.consensus(1).term() > term, "a restarted leader must win again");
     cluster.propose("after").await;
     assert_eq!(cluster.read(1).await.len(), before.len() + 1);
 }
@@ -67,14 +64,8 @@ async fn a_proposal_for_another_term_is_refused() {
     let cluster = Cluster::of(1, test_options()).await;
     let consensus = cluster.consensus(1);
     let term = consensus.term();
-    consensus
-        .propose_in_term(Bytes::from_static(b"now"), term)
-        .await
-        .unwrap();
-    let refused = consensus
-        .propose_in_term(Bytes::from_static(b"then"), term - 1)
-        .await
-        .err();
+    consensus.propose_in_term(Bytes::from_static(b"now"), term).await.unwrap();
+    let refused = consensus.propose_in_term(Bytes::from_static(b"then"), term - 1).await.err();
     assert_eq!(refused, Some(ProposeError::NotLeader { leader: None }));
     assert_eq!(cluster.read(1).await, ["now"]);
 }
@@ -85,15 +76,9 @@ async fn a_stopped_member_answers_stopped() {
     let consensus = cluster.consensus(1).clone();
     cluster.stop(1).await;
     let proposed = in_time("an answer", consensus.propose(Bytes::from_static(b"late"))).await;
-    assert!(matches!(
-        proposed.err(),
-        Some(ProposeError::Stopped | ProposeError::NotLeader { .. })
-    ));
-    let in_term = in_time(
-        "an answer",
-        consensus.propose_in_term(Bytes::from_static(b"late"), 1),
-    )
-    .await;
+    assert!(matches!(proposed.err(), Some(ProposeError::Stopped | ProposeError::NotLeader { .. })));
+    let in_term =
+        in_time("an answer", consensus.propose_in_term(Bytes::from_static(b"late"), 1)).await;
     assert_eq!(in_term.err(), Some(ProposeError::Stopped));
     let read = in_time("an answer", consensus.read_index_of_round()).await;
     assert_eq!(read.err(), Some(ReadIndexError::Stopped));
@@ -104,14 +89,10 @@ async fn a_failing_state_machine_is_fatal() {
     let cluster = Cluster::of(1, test_options()).await;
     let consensus = cluster.consensus(1);
     let failed = in_time("an answer", consensus.propose(Bytes::from_static(b"fail"))).await;
-    assert!(matches!(
-        failed.err(),
-        Some(ProposeError::Unknown | ProposeError::Stopped)
-    ));
-    let message = eventually("the owner is told", || {
-        cluster.member(1).handler_calls.fatal.lock().clone()
-    })
-    .await;
+    assert!(matches!(failed.err(), Some(ProposeError::Unknown | ProposeError::Stopped)));
+    let message =
+        eventually("the owner is told", || cluster.member(1).handler_calls.fatal.lock().clone())
+            .await;
     assert!(message.contains("told to fail"), "{message}");
 }
 

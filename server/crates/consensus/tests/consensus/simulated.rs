@@ -124,19 +124,11 @@ impl Connector for PipeConnector {
                 let (near_reads, near_writes) = split(near_end);
                 let (far_reads, far_writes) = split(far_end);
                 tokio::join!(
-                    carry(
-                        carrying.clone(),
-                        (member, port.into()),
-                        near_reads,
-                        far_writes
-                    ),
+                    carry(carrying.clone(), (member, port.into()), near_reads, far_writes),
                     carry(carrying, (port.into(), member), far_reads, near_writes)
                 );
             });
-            pipes
-                .connections
-                .lock()
-                .push((port, copying.abort_handle()));
+            pipes.connections.lock().push((port, copying.abort_handle()));
             Ok(Box::new(near) as BoxedStream)
         })
     }
@@ -171,43 +163,23 @@ async fn start(
     let port = member as u16;
     let (sender, receiver) = mpsc::unbounded_channel();
     pipes.listeners.lock().insert(port, sender);
-    let address = PeerAddress::Tcp {
-        host: "pipe".to_owned(),
-        port,
-        encrypted: false,
-    };
+    let address = PeerAddress::Tcp { host: "pipe".to_owned(), port, encrypted: false };
     network.set_address(member, address);
     let directory = directory.join(member.to_string());
-    let identity = LogIdentity {
-        cluster_id: CLUSTER,
-        member_id: member,
-    };
-    let log_options = LogOptions {
-        segment_bytes: 64 * 1024,
-        ..LogOptions::default()
-    };
-    let log = RaftLog::open_inline(
-        Arc::new(RealDisk),
-        &directory.join("log"),
-        identity,
-        log_options,
-    )
-    .unwrap();
+    let identity = LogIdentity { cluster_id: CLUSTER, member_id: member };
+    let log_options = LogOptions { segment_bytes: 64 * 1024, ..LogOptions::default() };
+    let log =
+        RaftLog::open_inline(Arc::new(RealDisk), &directory.join("log"), identity, log_options)
+            .unwrap();
     form_cluster(&log, member, [1, 2, 3].into()).unwrap();
     let toy = Arc::new(Toy::open(&directory.join("toy")));
-    let options = ConsensusOptions {
-        member_id: member,
-        random_seed: Some(seed),
-        ..options.clone()
-    };
+    let options =
+        ConsensusOptions { member_id: member, random_seed: Some(seed), ..options.clone() };
     let consensus = Consensus::start_here(
         options,
         log,
         toy.clone(),
-        Arc::new(Directory {
-            network: network.clone(),
-            toy: toy.clone(),
-        }),
+        Arc::new(Directory { network: network.clone(), toy: toy.clone() }),
         Arc::new(PipeConnector(pipes.clone(), member)),
         vec![Box::new(PipeListener(receiver))],
         Arc::new(HandlerCalls::default()),
@@ -247,8 +219,7 @@ async fn agreed_leader(members: &BTreeMap<u64, (Consensus, Arc<Toy>)>) -> u64 {
     eventually("a leader", || {
         let leader = members[&1].0.leader()?;
         let mut all = members.values();
-        all.all(|(one, _)| one.leader() == Some(leader))
-            .then_some(leader)
+        all.all(|(one, _)| one.leader() == Some(leader)).then_some(leader)
     })
     .await
 }
@@ -258,10 +229,7 @@ async fn agreed_leader(members: &BTreeMap<u64, (Consensus, Arc<Toy>)>) -> u64 {
 async fn assert_steady(latency: Duration, heartbeat: Duration, election: Duration) {
     let seed = rand::random();
     let directory = tempfile::tempdir().unwrap();
-    let pipes = Arc::new(Pipes {
-        latency,
-        ..Pipes::default()
-    });
+    let pipes = Arc::new(Pipes { latency, ..Pipes::default() });
     let options = ConsensusOptions {
         heartbeat_interval: heartbeat,
         election_timeout: election,
@@ -291,11 +259,7 @@ async fn assert_steady(latency: Duration, heartbeat: Duration, election: Duratio
         slowest[1] = slowest[1].max(started.elapsed());
         tokio::time::sleep(Duration::from_millis(70)).await;
     }
-    assert_eq!(
-        consensus.status().term,
-        term,
-        "another leader; random_seed = {seed}"
-    );
+    assert_eq!(consensus.status().term, term, "another leader; random_seed = {seed}");
     assert!(
         slowest.iter().all(|time| *time <= limit),
         "a write and a read took up to {slowest:?}, not {limit:?}; random_seed = {seed}"
@@ -325,10 +289,7 @@ async fn a_leader_far_from_the_others_takes_writes_after_a_silence() {
     for round_trip in [450, 600, 800].map(Duration::from_millis) {
         let seed = rand::random();
         let directory = tempfile::tempdir().unwrap();
-        let pipes = Arc::new(Pipes {
-            latency: round_trip / 2,
-            ..Pipes::default()
-        });
+        let pipes = Arc::new(Pipes { latency: round_trip / 2, ..Pipes::default() });
         let members = start_three(directory.path(), &pipes, &Arc::default(), seed).await;
         let leader = agreed_leader(&members).await;
         let (consensus, _) = &members[&leader];
@@ -370,10 +331,7 @@ async fn a_leader_far_from_the_others_takes_writes_after_a_silence() {
 /// as after the end of a process.
 async fn outage(seed: u64, is_refusing: bool, latency: Duration) -> Duration {
     let directory = tempfile::tempdir().unwrap();
-    let pipes = Arc::new(Pipes {
-        latency,
-        ..Pipes::default()
-    });
+    let pipes = Arc::new(Pipes { latency, ..Pipes::default() });
     let network = Arc::default();
     let mut members = start_three(directory.path(), &pipes, &network, seed).await;
     let leader = eventually("a leader", || members[&1].0.leader()).await;
@@ -394,10 +352,7 @@ async fn outage(seed: u64, is_refusing: bool, latency: Duration) -> Duration {
     .await;
     let outage = contact.elapsed();
     eventually("the survivors have applied the command", || {
-        members
-            .values()
-            .all(|(_, toy)| toy.commands() == ["simulated"])
-            .then_some(())
+        members.values().all(|(_, toy)| toy.commands() == ["simulated"]).then_some(())
     })
     .await;
     outage
@@ -436,10 +391,8 @@ async fn a_leader_that_still_has_a_connection_stays() {
     let directory = tempfile::tempdir().unwrap();
     let (pipes, network) = (Arc::<Pipes>::default(), Arc::default());
     let members = start_three(directory.path(), &pipes, &network, seed).await;
-    let members: BTreeMap<u64, Consensus> = members
-        .into_iter()
-        .map(|(id, (consensus, _))| (id, consensus))
-        .collect();
+    let members: BTreeMap<u64, Consensus> =
+        members.into_iter().map(|(id, (consensus, _))| (id, consensus)).collect();
     let leader = eventually("a leader", || members[&1].leader()).await;
     members[&leader].propose("first".into()).await.unwrap();
     let term = members[&leader].status().term;
@@ -457,11 +410,7 @@ async fn a_leader_that_still_has_a_connection_stays() {
     }
     for consensus in members.values() {
         let status = consensus.status();
-        assert_eq!(
-            (status.leader, status.term),
-            (Some(leader), term),
-            "random_seed = {seed}"
-        );
+        assert_eq!((status.leader, status.term), (Some(leader), term), "random_seed = {seed}");
     }
 }
 
@@ -481,11 +430,7 @@ async fn silence_for_less_than_the_election_timeout_costs_no_leader() {
         tokio::time::sleep(Duration::from_secs(3)).await;
         consensus.propose("more".into()).await.unwrap();
     }
-    assert_eq!(
-        consensus.status().term,
-        term,
-        "another leader; random_seed = {seed}"
-    );
+    assert_eq!(consensus.status().term, term, "another leader; random_seed = {seed}");
 }
 
 /// A leader that sends and does not receive is replaced by one of its followers.
@@ -542,10 +487,7 @@ async fn a_large_write_takes_as_long_as_its_bytes_on_a_slow_link() {
         consensus.propose(vec![7; BYTES].into()).await.unwrap();
         let needed = Duration::from_secs_f64(BYTES as f64 / bytes_per_second as f64);
         let took = started.elapsed();
-        assert!(
-            took < needed * 6 / 5,
-            "{took:?} instead of {needed:?}; random_seed = {seed}"
-        );
+        assert!(took < needed * 6 / 5, "{took:?} instead of {needed:?}; random_seed = {seed}");
         assert_eq!(consensus.status().term, term, "random_seed = {seed}");
     }
 }
@@ -608,10 +550,7 @@ async fn a_member_that_needs_a_snapshot_gets_one_while_clients_write() {
     let writing = write_always(consensus);
     let missed = late.applied_index();
     eventually("what the member needs is no longer in the log", || {
-        consensus
-            .log_state()
-            .purged
-            .filter(|purged| purged.index > missed)
+        consensus.log_state().purged.filter(|purged| purged.index > missed)
     })
     .await;
     pipes.limit_bandwidth(behind, 200_000);
@@ -645,10 +584,7 @@ async fn a_snapshot_whose_sender_is_lost_does_not_keep_out_the_next_one() {
     let writing = write_always(consensus);
     let missed = members[&behind].0.applied_index();
     eventually("what the member needs is no longer in the log", || {
-        consensus
-            .log_state()
-            .purged
-            .filter(|purged| purged.index > missed)
+        consensus.log_state().purged.filter(|purged| purged.index > missed)
     })
     .await;
     writing.abort();
@@ -669,10 +605,7 @@ async fn a_snapshot_whose_sender_is_lost_does_not_keep_out_the_next_one() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     let held_up = lost.elapsed();
-    assert!(
-        held_up < Duration::from_secs(10),
-        "{held_up:?}; random_seed = {seed}"
-    );
+    assert!(held_up < Duration::from_secs(10), "{held_up:?}; random_seed = {seed}");
 }
 
 /// A follower that lives and is much too slow must not fill the leader's disk.
@@ -682,10 +615,8 @@ async fn the_log_does_not_grow_for_a_follower_that_never_catches_up() {
     let seed = rand::random();
     let directory = tempfile::tempdir().unwrap();
     let pipes = Arc::<Pipes>::default();
-    let options = ConsensusOptions {
-        log_bytes_max: LOG_BYTES_MAX,
-        ..ConsensusOptions::new(CLUSTER, 0)
-    };
+    let options =
+        ConsensusOptions { log_bytes_max: LOG_BYTES_MAX, ..ConsensusOptions::new(CLUSTER, 0) };
     let (members, leader) = start_settled(directory.path(), &pipes, &options, seed).await;
     let (consensus, _) = &members[&leader];
     pipes.limit_bandwidth(leader % 3 + 1, 5_000);
@@ -701,10 +632,7 @@ async fn the_log_does_not_grow_for_a_follower_that_never_catches_up() {
         tokio::time::sleep(Duration::from_millis(100)).await;
         largest = largest.max(log_bytes());
     }
-    assert!(
-        largest < 6 * LOG_BYTES_MAX,
-        "{largest} bytes; random_seed = {seed}"
-    );
+    assert!(largest < 6 * LOG_BYTES_MAX, "{largest} bytes; random_seed = {seed}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -725,10 +653,7 @@ async fn a_transfer_that_fails_does_not_hold_up_writes() {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     let held_up = failed.elapsed();
-    assert!(
-        held_up < Duration::from_millis(100),
-        "{held_up:?}; random_seed = {seed}"
-    );
+    assert!(held_up < Duration::from_millis(100), "{held_up:?}; random_seed = {seed}");
 }
 
 /// A firewall rejects what comes from one follower, and ends its connections. The leader makes new ones.
@@ -768,16 +693,11 @@ async fn followers_apply_and_read_at_once_and_not_with_the_next_heartbeat() {
     let directory = tempfile::tempdir().unwrap();
     let (pipes, network) = (Arc::default(), Arc::default());
     let members = start_three(directory.path(), &pipes, &network, seed).await;
-    let members: BTreeMap<u64, Consensus> = members
-        .into_iter()
-        .map(|(id, (consensus, _))| (id, consensus))
-        .collect();
+    let members: BTreeMap<u64, Consensus> =
+        members.into_iter().map(|(id, (consensus, _))| (id, consensus)).collect();
     let leader = eventually("a leader", || {
         let leader = members[&1].leader()?;
-        members
-            .values()
-            .all(|one| one.leader() == Some(leader))
-            .then_some(leader)
+        members.values().all(|one| one.leader() == Some(leader)).then_some(leader)
     })
     .await;
     let mut slowest = [Duration::ZERO; 3];

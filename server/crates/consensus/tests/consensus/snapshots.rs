@@ -11,11 +11,7 @@ use tokio::net::TcpListener;
 use super::cluster::{Cluster, PATIENCE, eventually, in_time, test_options};
 
 fn options() -> ConsensusOptions {
-    ConsensusOptions {
-        snapshot_entries: 100,
-        snapshot_catchup_entries: 20,
-        ..test_options()
-    }
+    ConsensusOptions { snapshot_entries: 100, snapshot_catchup_entries: 20, ..test_options() }
 }
 
 /// Proposes until the log of the leader no longer has its first entries.
@@ -29,10 +25,8 @@ async fn outgrow_the_log(cluster: &Cluster) {
         })
         .await;
     }
-    eventually("the log is purged", || {
-        cluster.consensus(leader).log_state().purged.map(drop)
-    })
-    .await;
+    eventually("the log is purged", || cluster.consensus(leader).log_state().purged.map(drop))
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -50,10 +44,7 @@ async fn a_restart_begins_at_the_snapshot() {
 #[tokio::test(flavor = "multi_thread")]
 async fn few_large_entries_do_not_fill_the_disk() {
     const LOG_BYTES_MAX: u64 = 4 << 20;
-    let options = ConsensusOptions {
-        log_bytes_max: LOG_BYTES_MAX,
-        ..test_options()
-    };
+    let options = ConsensusOptions { log_bytes_max: LOG_BYTES_MAX, ..test_options() };
     let cluster = Cluster::of(1, options).await;
     for _ in 0..64 {
         cluster.propose(vec![0; 256 << 10]).await;
@@ -65,10 +56,7 @@ async fn few_large_entries_do_not_fill_the_disk() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_restarts_often_does_not_fill_the_disk() {
     const LOG_BYTES_MAX: u64 = 4 << 20;
-    let options = ConsensusOptions {
-        log_bytes_max: LOG_BYTES_MAX,
-        ..test_options()
-    };
+    let options = ConsensusOptions { log_bytes_max: LOG_BYTES_MAX, ..test_options() };
     let mut cluster = Cluster::of(1, options).await;
     for _ in 0..12 {
         for _ in 0..4 {
@@ -102,14 +90,7 @@ async fn a_follower_that_was_away_too_long_gets_a_snapshot() {
     outgrow_the_log(&cluster).await;
     cluster.start(follower);
     cluster.converge().await;
-    assert!(
-        cluster
-            .member(follower)
-            .toy
-            .installed
-            .load(Ordering::Relaxed)
-            >= 1
-    );
+    assert!(cluster.member(follower).toy.installed.load(Ordering::Relaxed) >= 1);
     assert!(cluster.consensus(follower).counters().snapshots_received >= 1);
     // And it goes on from there, also after a restart.
     cluster.propose_many(10).await;
@@ -125,10 +106,7 @@ async fn a_new_learner_begins_with_a_snapshot() {
     let mut cluster = Cluster::of(1, options()).await;
     outgrow_the_log(&cluster).await;
     cluster.start(2);
-    cluster
-        .change(1, MembershipChange::AddLearner(2))
-        .await
-        .unwrap();
+    cluster.change(1, MembershipChange::AddLearner(2)).await.unwrap();
     cluster.propose("more").await;
     cluster.converge().await;
     assert!(cluster.member(2).toy.installed.load(Ordering::Relaxed) >= 1);
@@ -140,10 +118,7 @@ async fn a_new_learner_begins_with_a_snapshot() {
 
 /// Adds a member as a voter, which gets a snapshot.
 async fn add_by_snapshot(cluster: &Cluster, leader: u64, added: u64) {
-    for change in [
-        MembershipChange::AddLearner(added),
-        MembershipChange::Promote(added),
-    ] {
+    for change in [MembershipChange::AddLearner(added), MembershipChange::Promote(added)] {
         cluster.change(leader, change).await.unwrap();
         cluster.converge().await;
     }
@@ -162,9 +137,7 @@ async fn a_leader_without_a_snapshot_that_reaches_its_log_builds_one() {
     assert_eq!(cluster.member(2).toy.current_snapshot(), None);
 
     let transferred = cluster.consensus(1).transfer_leader(2, PATIENCE);
-    in_time("a transfer of leadership", transferred)
-        .await
-        .unwrap();
+    in_time("a transfer of leadership", transferred).await.unwrap();
     cluster.start(3);
     add_by_snapshot(&cluster, 2, 3).await;
     assert_eq!(cluster.leader().await, 2);
@@ -178,10 +151,7 @@ async fn a_store_that_ends_before_the_log_begins_is_refused() {
     let store = cluster.directory.path().join("1/toy");
     std::fs::remove_dir_all(store).unwrap();
     let refusal = cluster.try_start(1).unwrap_err().to_string();
-    assert!(
-        refusal.contains("files of the store are missing"),
-        "{refusal}"
-    );
+    assert!(refusal.contains("files of the store are missing"), "{refusal}");
 }
 
 /// The kernel must not give the connection up before the sender does.

@@ -16,9 +16,7 @@ async fn three_members_elect_replicate_forward_and_read_everywhere() {
     let refused = cluster.consensus(follower).propose(Bytes::new()).await;
     assert_eq!(
         refused.err(),
-        Some(ProposeError::NotLeader {
-            leader: cluster.consensus(follower).leader()
-        })
+        Some(ProposeError::NotLeader { leader: cluster.consensus(follower).leader() })
     );
     let forwarded = cluster
         .consensus(follower)
@@ -79,9 +77,7 @@ async fn calls_of_the_application_are_pipelined_and_bounded() {
     let hanging = {
         let caller = caller.clone();
         tokio::spawn(async move {
-            caller
-                .call_peer(2, HANG, Bytes::new(), Duration::from_millis(300))
-                .await
+            caller.call_peer(2, HANG, Bytes::new(), Duration::from_millis(300)).await
         })
     };
     let calls = (0..2000_u32).map(|number| {
@@ -122,24 +118,17 @@ async fn the_leadership_is_handed_over() {
     let target = leader % 3 + 1;
     cluster.propose_many(100).await;
     let old = cluster.consensus(leader);
-    assert_eq!(
-        old.transfer_leader(9, PATIENCE).await,
-        Err(TransferError::BadTarget(9))
-    );
+    assert_eq!(old.transfer_leader(9, PATIENCE).await, Err(TransferError::BadTarget(9)));
     old.transfer_leader(leader, PATIENCE).await.unwrap();
     assert_eq!(cluster.leader().await, leader);
     old.transfer_leader(target, PATIENCE).await.unwrap();
     assert_eq!(cluster.leader().await, target);
     assert_eq!(
         old.transfer_leader(leader, PATIENCE).await,
-        Err(TransferError::NotLeader {
-            leader: Some(target)
-        })
+        Err(TransferError::NotLeader { leader: Some(target) })
     );
     cluster.propose("after").await;
     cluster.converge().await;
-    eventually("the change is counted", || {
-        (old.counters().leader_changes >= 2).then_some(())
-    })
-    .await;
+    eventually("the change is counted", || (old.counters().leader_changes >= 2).then_some(()))
+        .await;
 }

@@ -63,10 +63,8 @@ impl Toy {
         if let Ok(name) = fs::read_to_string(directory.join(CURRENT)) {
             let current = directory.join(name);
             let state = read_state(&current).expect("the toy's own snapshot can be read");
-            *toy.snapshot.lock() = Some(SnapshotFiles {
-                applied: state.applied.clone(),
-                directory: current.into(),
-            });
+            *toy.snapshot.lock() =
+                Some(SnapshotFiles { applied: state.applied.clone(), directory: current.into() });
             *toy.state.lock() = state;
         }
         toy
@@ -96,20 +94,13 @@ impl Toy {
         directory: &Path,
         applied: AppliedState,
     ) -> Result<(), StateMachineError> {
-        let name = directory
-            .file_name()
-            .expect("made here")
-            .to_str()
-            .expect("made here");
+        let name = directory.file_name().expect("made here").to_str().expect("made here");
         let stopped = self.stopped.lock();
         if *stopped {
             return Err(failed("the member has stopped"));
         }
         fs::write(self.directory.join(CURRENT), name).map_err(failed)?;
-        *self.snapshot.lock() = Some(SnapshotFiles {
-            applied,
-            directory: directory.into(),
-        });
+        *self.snapshot.lock() = Some(SnapshotFiles { applied, directory: directory.into() });
         Ok(())
     }
 }
@@ -151,10 +142,8 @@ fn read_state(directory: &Path) -> Result<State, StateMachineError> {
         }
     };
     let mut position = read()?;
-    let position = (!position.is_empty()).then(|| LogPosition {
-        term: position.get_u64(),
-        index: position.get_u64(),
-    });
+    let position = (!position.is_empty())
+        .then(|| LogPosition { term: position.get_u64(), index: position.get_u64() });
     let membership = read()?;
     let removed = read()?;
     let removed = removed.chunks(8).map(|mut id| id.get_u64()).collect();
@@ -162,14 +151,7 @@ fn read_state(directory: &Path) -> Result<State, StateMachineError> {
     while let Ok(command) = read() {
         commands.push(command);
     }
-    Ok(State {
-        applied: AppliedState {
-            position,
-            membership,
-        },
-        commands,
-        removed,
-    })
+    Ok(State { applied: AppliedState { position, membership }, commands, removed })
 }
 
 impl StateMachine for Toy {
@@ -185,8 +167,7 @@ impl StateMachine for Toy {
         while self.is_blocked.load(Ordering::Relaxed) {
             std::thread::sleep(Duration::from_millis(1));
         }
-        self.largest_chunk
-            .fetch_max(entries.len() as u64, Ordering::Relaxed);
+        self.largest_chunk.fetch_max(entries.len() as u64, Ordering::Relaxed);
         let mut memberships = memberships.into_iter();
         for entry in entries {
             let mut state = self.state.lock();
@@ -220,10 +201,7 @@ impl StateMachine for Toy {
                 responder();
             }
         }
-        assert!(
-            memberships.next().is_none(),
-            "one membership for each entry"
-        );
+        assert!(memberships.next().is_none(), "one membership for each entry");
         Ok(())
     }
 
@@ -232,10 +210,7 @@ impl StateMachine for Toy {
         let directory = self.fresh_directory()?;
         write_state(&directory, &state)?;
         self.make_current(&directory, state.applied.clone())?;
-        Ok(SnapshotFiles {
-            applied: state.applied,
-            directory: directory.into(),
-        })
+        Ok(SnapshotFiles { applied: state.applied, directory: directory.into() })
     }
 
     fn current_snapshot(&self) -> Option<SnapshotFiles> {

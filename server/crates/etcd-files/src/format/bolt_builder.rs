@@ -105,12 +105,7 @@ pub struct BoltBuilder<S> {
 impl BoltBuilder<Measured> {
     /// The first pass.
     pub fn measure() -> Self {
-        Self {
-            pages: Pages::new(Measured),
-            expected: None,
-            buckets: Vec::new(),
-            bucket: None,
-        }
+        Self { pages: Pages::new(Measured), expected: None, buckets: Vec::new(), bucket: None }
     }
 }
 
@@ -125,12 +120,7 @@ impl<S: PageSink> BoltBuilder<S> {
             pages.write_meta(page, &layout)?;
         }
         pages.write_free_list()?;
-        Ok(Self {
-            pages,
-            expected: Some(layout),
-            buckets: Vec::new(),
-            bucket: None,
-        })
+        Ok(Self { pages, expected: Some(layout), buckets: Vec::new(), bucket: None })
     }
 
     /// Ends the bucket before, if there is one, and begins another.
@@ -139,11 +129,8 @@ impl<S: PageSink> BoltBuilder<S> {
     /// [`BuildError::Sink`].
     pub fn bucket(&mut self, name: &str) -> Result<(), BuildError> {
         self.end_bucket()?;
-        self.bucket = Some(OpenBucket {
-            name: name.to_owned(),
-            last_key: Vec::new(),
-            tree: Tree::default(),
-        });
+        self.bucket =
+            Some(OpenBucket { name: name.to_owned(), last_key: Vec::new(), tree: Tree::default() });
         Ok(())
     }
 
@@ -157,15 +144,11 @@ impl<S: PageSink> BoltBuilder<S> {
     pub fn row(&mut self, key: &[u8], value: &[u8]) -> Result<(), BuildError> {
         let bucket = self.bucket.as_mut().expect("a row belongs to a bucket");
         if key <= bucket.last_key.as_slice() {
-            return Err(BuildError::Order {
-                bucket: bucket.name.clone(),
-            });
+            return Err(BuildError::Order { bucket: bucket.name.clone() });
         }
         bucket.last_key.clear();
         bucket.last_key.extend_from_slice(key);
-        bucket
-            .tree
-            .push(&mut self.pages, 0, key, Entry::Row { flags: 0, value })
+        bucket.tree.push(&mut self.pages, 0, key, Entry::Row { flags: 0, value })
     }
 
     fn end_bucket(&mut self) -> Result<(), BuildError> {
@@ -190,16 +173,10 @@ impl<S: PageSink> BoltBuilder<S> {
         // The entries of the buckets are needed whole in both passes.
         let mut tree = Tree::default();
         for (name, value) in &self.buckets {
-            let entry = Entry::Row {
-                flags: FLAG_BUCKET,
-                value,
-            };
+            let entry = Entry::Row { flags: FLAG_BUCKET, value };
             tree.push(&mut self.pages, 0, name, entry)?;
         }
-        let written = Layout {
-            root: tree.finish(&mut self.pages)?,
-            pages: self.pages.next,
-        };
+        let written = Layout { root: tree.finish(&mut self.pages)?, pages: self.pages.next };
         match self.expected {
             Some(measured) if measured != written => Err(BuildError::Changed { measured, written }),
             _ => Ok(written),
@@ -228,11 +205,7 @@ struct Pages<S> {
 
 impl<S: PageSink> Pages<S> {
     fn new(sink: S) -> Self {
-        Self {
-            sink,
-            next: FIRST_DATA_PAGE,
-            buffer: Vec::new(),
-        }
+        Self { sink, next: FIRST_DATA_PAGE, buffer: Vec::new() }
     }
 
     fn write_meta(&mut self, page: u64, layout: &Layout) -> Result<(), BuildError> {
@@ -245,13 +218,7 @@ impl<S: PageSink> Pages<S> {
         };
         self.buffer.clear();
         self.buffer.extend_from_slice(
-            &Header {
-                id: page,
-                kind: KIND_META,
-                count: 0,
-                overflow: 0,
-            }
-            .encode(),
+            &Header { id: page, kind: KIND_META, count: 0, overflow: 0 }.encode(),
         );
         self.buffer.extend_from_slice(&meta.encode());
         self.send_buffer()
@@ -260,13 +227,7 @@ impl<S: PageSink> Pages<S> {
     fn write_free_list(&mut self) -> Result<(), BuildError> {
         self.buffer.clear();
         self.buffer.extend_from_slice(
-            &Header {
-                id: FREE_LIST_PAGE,
-                kind: KIND_FREE_LIST,
-                count: 0,
-                overflow: 0,
-            }
-            .encode(),
+            &Header { id: FREE_LIST_PAGE, kind: KIND_FREE_LIST, count: 0, overflow: 0 }.encode(),
         );
         self.send_buffer()
     }
@@ -318,11 +279,7 @@ struct TreePage {
 
 impl Default for TreePage {
     fn default() -> Self {
-        Self {
-            elements: Vec::new(),
-            data: Vec::new(),
-            bytes: HEADER_BYTES,
-        }
+        Self { elements: Vec::new(), data: Vec::new(), bytes: HEADER_BYTES }
     }
 }
 
@@ -344,11 +301,7 @@ impl TreePage {
             Entry::Child(page) => (&[][..], page),
         };
         self.data.extend_from_slice(value);
-        self.elements.push(Element {
-            key_bytes: key.len(),
-            value_bytes: value.len(),
-            number,
-        });
+        self.elements.push(Element { key_bytes: key.len(), value_bytes: value.len(), number });
     }
 
     fn first_key(&self) -> &[u8] {

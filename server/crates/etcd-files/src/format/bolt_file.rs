@@ -87,9 +87,7 @@ impl Walk {
     }
 
     fn has(&self, page: u64) -> bool {
-        self.seen
-            .get((page / 64) as usize)
-            .is_some_and(|word| word & (1 << (page % 64)) != 0)
+        self.seen.get((page / 64) as usize).is_some_and(|word| word & (1 << (page % 64)) != 0)
     }
 }
 
@@ -107,20 +105,11 @@ impl BoltFile {
     /// [`FileError::Foreign`] for a file of another kind, [`FileError::Damaged`] for one that is cut
     /// or contradicts itself.
     pub fn open(path: &Path) -> Result<Self, FileError> {
-        let io = |source| FileError::Io {
-            verb: "open",
-            path: path.to_owned(),
-            source,
-        };
+        let io = |source| FileError::Io { verb: "open", path: path.to_owned(), source };
         let file = File::open(path).map_err(io)?;
         let file_bytes = file.metadata().map_err(io)?.len();
         let meta = read_meta(path, &file, file_bytes)?;
-        let mut opened = Self {
-            path: path.to_owned(),
-            file,
-            meta,
-            buckets: Vec::new(),
-        };
+        let mut opened = Self { path: path.to_owned(), file, meta, buckets: Vec::new() };
         let end = meta.pages.checked_mul(u64::from(meta.page_bytes));
         if end.is_none_or(|end| end > file_bytes) {
             return Err(opened.damaged(
@@ -152,10 +141,7 @@ impl BoltFile {
 
     /// A bucket by its name; `None` when there is none.
     pub fn bucket(&self, name: &str) -> Option<&Bucket> {
-        self.buckets
-            .iter()
-            .find(|(key, _)| key == name.as_bytes())
-            .map(|(_, bucket)| bucket)
+        self.buckets.iter().find(|(key, _)| key == name.as_bytes()).map(|(_, bucket)| bucket)
     }
 
     /// Visits the rows of a bucket in the order of their keys.
@@ -380,10 +366,8 @@ impl BoltFile {
         self.read_at(page, &mut first)?;
         let header = Header::decode(&first);
         if header.id != page {
-            return Err(self.damaged_page(
-                page,
-                &format!("its header has the number of page {}", header.id),
-            ));
+            return Err(self
+                .damaged_page(page, &format!("its header has the number of page {}", header.id)));
         }
         let count = u64::from(header.overflow) + 1;
         let length = count * page_bytes;
@@ -429,13 +413,11 @@ impl BoltFile {
 
     fn read_at(&self, page: u64, into: &mut [u8]) -> Result<(), FileError> {
         let offset = page * u64::from(self.meta.page_bytes);
-        self.file
-            .read_exact_at(into, offset)
-            .map_err(|source| FileError::Io {
-                verb: "read",
-                path: self.path.clone(),
-                source,
-            })
+        self.file.read_exact_at(into, offset).map_err(|source| FileError::Io {
+            verb: "read",
+            path: self.path.clone(),
+            source,
+        })
     }
 
     fn damaged_page(&self, page: u64, what: &str) -> FileError {
@@ -444,11 +426,7 @@ impl BoltFile {
     }
 
     fn damaged(&self, offset: u64, what: String) -> FileError {
-        FileError::Damaged {
-            path: self.path.clone(),
-            offset,
-            what,
-        }
+        FileError::Damaged { path: self.path.clone(), offset, what }
     }
 }
 
@@ -459,19 +437,14 @@ fn leaf_element(bytes: &[u8], index: usize) -> Option<LeafElement<'_>> {
     let key_at = at.checked_add(u32_at(element, 4) as usize)?;
     let value_at = key_at.checked_add(u32_at(element, 8) as usize)?;
     let end = value_at.checked_add(u32_at(element, 12) as usize)?;
-    Some(LeafElement {
-        flags,
-        key: bytes.get(key_at..value_at)?,
-        value: bytes.get(value_at..end)?,
-    })
+    Some(LeafElement { flags, key: bytes.get(key_at..value_at)?, value: bytes.get(value_at..end)? })
 }
 
 /// The newer one of the two meta pages.
 fn read_meta(path: &Path, file: &File, file_bytes: u64) -> Result<Meta, FileError> {
     let read = |offset: u64| -> Option<Result<Meta, MetaError>> {
         let mut bytes = [0; META_BYTES];
-        file.read_exact_at(&mut bytes, offset + HEADER_BYTES as u64)
-            .ok()?;
+        file.read_exact_at(&mut bytes, offset + HEADER_BYTES as u64).ok()?;
         Some(Meta::decode(&bytes))
     };
     let first = read(0);
@@ -489,11 +462,7 @@ fn read_meta(path: &Path, file: &File, file_bytes: u64) -> Result<Meta, FileErro
     if let Some(meta) = newest {
         return Ok(meta);
     }
-    let damaged = |what: String| FileError::Damaged {
-        path: path.to_owned(),
-        offset: 0,
-        what,
-    };
+    let damaged = |what: String| FileError::Damaged { path: path.to_owned(), offset: 0, what };
     let foreign = |found: &str| FileError::Foreign {
         path: path.to_owned(),
         expected: "bbolt database",
@@ -502,9 +471,9 @@ fn read_meta(path: &Path, file: &File, file_bytes: u64) -> Result<Meta, FileErro
     Err(match first {
         None => foreign(&format!("it has {file_bytes} bytes only")),
         Some(Err(MetaError::Magic)) => foreign("it begins with other bytes"),
-        Some(Err(MetaError::Version(version))) => foreign(&format!(
-            "it has version {version} of the format, known is 2"
-        )),
+        Some(Err(MetaError::Version(version))) => {
+            foreign(&format!("it has version {version} of the format, known is 2"))
+        }
         Some(Err(MetaError::PageBytes(bytes))) => {
             damaged(format!("a page cannot have {bytes} bytes"))
         }

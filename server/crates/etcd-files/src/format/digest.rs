@@ -40,11 +40,7 @@ pub enum DigestCheck {
 /// # Errors
 /// [`FileError::Io`].
 pub fn check(path: &Path) -> Result<DigestCheck, FileError> {
-    let io = |source| FileError::Io {
-        verb: "read",
-        path: path.to_owned(),
-        source,
-    };
+    let io = |source| FileError::Io { verb: "read", path: path.to_owned(), source };
     let mut file = File::open(path).map_err(io)?;
     let file_bytes = file.seek(SeekFrom::End(0)).map_err(io)?;
     if !has_digest(file_bytes) {

@@ -170,18 +170,11 @@ impl EtcdSnapshot {
     /// # Errors
     /// [`FileError::Io`] when the directory cannot be listed.
     pub fn newest(directory: &Path, index_max: u64) -> Result<Option<Self>, FileError> {
-        let io = |source| FileError::Io {
-            verb: "list",
-            path: directory.to_owned(),
-            source,
-        };
+        let io = |source| FileError::Io { verb: "list", path: directory.to_owned(), source };
         let mut files = Vec::new();
         for entry in fs::read_dir(directory).map_err(io)? {
             let path = entry.map_err(io)?.path();
-            if path
-                .extension()
-                .is_some_and(|extension| extension == "snap")
-            {
+            if path.extension().is_some_and(|extension| extension == "snap") {
                 files.push(path);
             }
         }
@@ -343,11 +336,7 @@ impl EtcdLog {
 
 /// The files of a log in order, without a gap.
 fn log_files(directory: &Path) -> Result<Vec<PathBuf>, FileError> {
-    let io = |source| FileError::Io {
-        verb: "list",
-        path: directory.to_owned(),
-        source,
-    };
+    let io = |source| FileError::Io { verb: "list", path: directory.to_owned(), source };
     let mut files = Vec::new();
     for entry in fs::read_dir(directory).map_err(io)? {
         let entry = entry.map_err(io)?;
@@ -395,11 +384,7 @@ struct LogFile {
 
 impl LogFile {
     fn open(path: &Path, checksum: u32) -> Result<Self, FileError> {
-        let io = |source| FileError::Io {
-            verb: "open",
-            path: path.to_owned(),
-            source,
-        };
+        let io = |source| FileError::Io { verb: "open", path: path.to_owned(), source };
         let file = File::open(path).map_err(io)?;
         let bytes = file.metadata().map_err(io)?.len();
         Ok(Self {
@@ -413,11 +398,7 @@ impl LogFile {
     }
 
     fn damaged(&self, what: &str) -> FileError {
-        FileError::Damaged {
-            path: self.path.clone(),
-            offset: self.offset,
-            what: what.to_owned(),
-        }
+        FileError::Damaged { path: self.path.clone(), offset: self.offset, what: what.to_owned() }
     }
 
     /// The end of the file, when `last` and the record may have been cut off by a crash.
@@ -434,13 +415,11 @@ impl LogFile {
             return Ok(None);
         }
         let mut bytes = vec![0; length as usize];
-        self.reader
-            .read_exact(&mut bytes)
-            .map_err(|source| FileError::Io {
-                verb: "read",
-                path: self.path.clone(),
-                source,
-            })?;
+        self.reader.read_exact(&mut bytes).map_err(|source| FileError::Io {
+            verb: "read",
+            path: self.path.clone(),
+            source,
+        })?;
         Ok(Some(bytes))
     }
 
@@ -546,10 +525,7 @@ impl NewEtcdLog {
             }),
         };
         let data = snapshot.encode_to_vec();
-        let file = SnapshotFile {
-            checksum: Some(crc32c::crc32c(&data)),
-            data: Some(data.into()),
-        };
+        let file = SnapshotFile { checksum: Some(crc32c::crc32c(&data)), data: Some(data.into()) };
         let path = snapshot_directory.join(format!("{term:016x}-{index:016x}.snap"));
         write_durably(&path, &file.encode_to_vec())
     }
@@ -570,17 +546,11 @@ impl NewEtcdLog {
             };
             put_record(&mut records, &record);
         };
-        let metadata = Metadata {
-            node_id: Some(self.member_id),
-            cluster_id: Some(self.cluster_id),
-        };
+        let metadata =
+            Metadata { node_id: Some(self.member_id), cluster_id: Some(self.cluster_id) };
         add(CHECKSUM, Vec::new());
         add(METADATA, metadata.encode_to_vec());
-        let begin = LogSnapshot {
-            index: Some(0),
-            term: Some(0),
-            members: None,
-        };
+        let begin = LogSnapshot { index: Some(0), term: Some(0), members: None };
         add(SNAPSHOT, begin.encode_to_vec());
         for (number, (id, json)) in self.members.iter().enumerate() {
             let change = EtcdConfChange {
@@ -603,11 +573,8 @@ impl NewEtcdLog {
             commit: Some(index),
         };
         add(STATE, state.encode_to_vec());
-        let snapshot = LogSnapshot {
-            index: Some(index),
-            term: Some(term),
-            members: Some(members.clone()),
-        };
+        let snapshot =
+            LogSnapshot { index: Some(index), term: Some(term), members: Some(members.clone()) };
         add(SNAPSHOT, snapshot.encode_to_vec());
         let path = directory.join(format!("{:016x}-{:016x}.wal", 0, 0));
         write_durably(&path, &records)?;
@@ -618,11 +585,7 @@ impl NewEtcdLog {
                 file.set_len(FILE_BYTES)?;
                 file.sync_all()
             })
-            .map_err(|source| FileError::Io {
-                verb: "reserve space for",
-                path,
-                source,
-            })
+            .map_err(|source| FileError::Io { verb: "reserve space for", path, source })
     }
 }
 
@@ -642,17 +605,11 @@ fn write_durably(path: &Path, bytes: &[u8]) -> Result<(), FileError> {
     let write = || -> std::io::Result<()> {
         let mut file = BufWriter::new(File::create(path)?);
         file.write_all(bytes)?;
-        file.into_inner()
-            .map_err(std::io::IntoInnerError::into_error)?
-            .sync_all()?;
+        file.into_inner().map_err(std::io::IntoInnerError::into_error)?.sync_all()?;
         match path.parent() {
             Some(directory) => File::open(directory)?.sync_all(),
             None => Ok(()),
         }
     };
-    write().map_err(|source| FileError::Io {
-        verb: "write",
-        path: path.to_owned(),
-        source,
-    })
+    write().map_err(|source| FileError::Io { verb: "write", path: path.to_owned(), source })
 }

@@ -28,10 +28,7 @@ fn build(contents: &Contents) -> Vec<u8> {
         file.extend_from_slice(pages);
         Ok(())
     };
-    fill(
-        BoltBuilder::write(layout, sink).expect("memory takes everything"),
-        contents,
-    );
+    fill(BoltBuilder::write(layout, sink).expect("memory takes everything"), contents);
     assert_eq!(file.len() as u64, layout.file_bytes());
     file
 }
@@ -60,9 +57,7 @@ fn assert_round_trip(contents: &Contents) {
     let folder = tempfile::tempdir().expect("temporary folder");
     let path = save(folder.path(), &build(contents));
     assert_eq!(&read(&path).expect("an intact file"), contents);
-    let integrity = BoltFile::open(&path)
-        .and_then(|file| file.check())
-        .expect("an intact file");
+    let integrity = BoltFile::open(&path).and_then(|file| file.check()).expect("an intact file");
     assert_eq!(integrity.problems, Vec::<String>::new());
 }
 
@@ -123,10 +118,9 @@ fn rows_out_of_order_are_refused() {
 #[test]
 fn files_of_other_kinds_are_named() {
     let folder = tempfile::tempdir().expect("temporary folder");
-    for (bytes, expected) in [
-        (&b""[..], "it has 0 bytes only"),
-        (&[7; 9000][..], "it begins with other bytes"),
-    ] {
+    for (bytes, expected) in
+        [(&b""[..], "it has 0 bytes only"), (&[7; 9000][..], "it begins with other bytes")]
+    {
         let path = save(folder.path(), bytes);
         let error = read(&path).expect_err("no database");
         assert!(error.to_string().contains(expected), "{error}");
@@ -236,9 +230,6 @@ mod log {
         assert!(read.ends_torn);
         std::fs::remove_file(&file).expect("own file");
         let error = EtcdLog::read(&log, 0, |_| true).expect_err("no log");
-        assert!(
-            error.to_string().contains("it has no .wal files"),
-            "{error}"
-        );
+        assert!(error.to_string().contains("it has no .wal files"), "{error}");
     }
 }

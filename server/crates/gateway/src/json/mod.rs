@@ -65,11 +65,7 @@ pub struct Gateway<S> {
 impl<S: Callee> Gateway<S> {
     /// The gateway to `services`, which makes at most `streams_max` calls at a time.
     pub fn new(services: S, limits: Limits, streams_max: usize) -> Self {
-        Self {
-            services,
-            limits,
-            streams: Arc::new(Semaphore::new(streams_max)),
-        }
+        Self { services, limits, streams: Arc::new(Semaphore::new(streams_max)) }
     }
 
     /// Answers a request below [`PREFIX`].
@@ -111,9 +107,9 @@ impl<S: Callee> Gateway<S> {
         let call = self.run(route, &parts, body);
         match deadline {
             None => call.await,
-            Some(limit) => tokio::time::timeout(limit, call)
-                .await
-                .unwrap_or_else(|_| Err(too_late())),
+            Some(limit) => {
+                tokio::time::timeout(limit, call).await.unwrap_or_else(|_| Err(too_late()))
+            }
         }
     }
 
@@ -213,10 +209,7 @@ impl<S: Callee> Gateway<S> {
         &self,
         route: &'static Route,
         mut body: RequestBody,
-    ) -> (
-        impl Stream<Item = Bytes> + Send + 'static,
-        oneshot::Receiver<Status>,
-    ) {
+    ) -> (impl Stream<Item = Bytes> + Send + 'static, oneshot::Receiver<Status>) {
         let (report, malformed) = oneshot::channel();
         let gateway = self.clone();
         let messages = async_stream::stream! {
@@ -295,9 +288,7 @@ fn timeout(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
     match parsed {
         Some(limit) if limit.is_zero() => Ok(None),
         Some(limit) => Ok(Some(limit)),
-        None => Err(Status::invalid_argument(format!(
-            "invalid grpc-timeout: {text}"
-        ))),
+        None => Err(Status::invalid_argument(format!("invalid grpc-timeout: {text}"))),
     }
 }
 
@@ -306,10 +297,7 @@ fn timeout(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
 fn metadata(headers: &HeaderMap) -> HeaderMap {
     let mut metadata = HeaderMap::new();
     for (name, value) in headers {
-        let plain = value
-            .as_bytes()
-            .iter()
-            .all(|byte| matches!(byte, 0x20..=0x7e));
+        let plain = value.as_bytes().iter().all(|byte| matches!(byte, 0x20..=0x7e));
         let key = if name == header::AUTHORIZATION {
             Some(header::AUTHORIZATION)
         } else {
@@ -334,19 +322,15 @@ fn is_reserved(key: &str) -> bool {
 
 /// The headers that gRPC's own headers of a call that got through become.
 fn mark_as_called(headers: &mut HeaderMap) {
-    headers.insert(
-        CALL_CONTENT_TYPE,
-        HeaderValue::from_static("application/grpc"),
-    );
+    headers.insert(CALL_CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
 }
 
 fn json_response(status: StatusCode, json: String) -> Response<ResponseBody> {
     let mut response = Response::new(ResponseBody::plain(json));
     *response.status_mut() = status;
-    response.headers_mut().insert(
-        header::CONTENT_TYPE,
-        HeaderValue::from_static("application/json"),
-    );
+    response
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
     response
 }
 
@@ -387,9 +371,7 @@ fn failure(status: &Status) -> Response<ResponseBody> {
     if status.code() == Code::Unauthenticated
         && let Ok(value) = HeaderValue::from_str(status.message())
     {
-        response
-            .headers_mut()
-            .insert(header::WWW_AUTHENTICATE, value);
+        response.headers_mut().insert(header::WWW_AUTHENTICATE, value);
     }
     response
 }
@@ -473,10 +455,7 @@ async fn lines(
     *response.status_mut() = status;
     let headers = response.headers_mut();
     if first.is_some() {
-        headers.insert(
-            header::CONTENT_TYPE,
-            HeaderValue::from_static("application/json"),
-        );
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
     }
     if matches!(first, Some(Ok(_))) {
         mark_as_called(headers);

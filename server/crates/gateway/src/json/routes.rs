@@ -23,11 +23,7 @@ static TABLE: LazyLock<HashMap<&'static str, Route>> = LazyLock::new(|| {
     for rpc in rpc::ALL {
         for path in rpc.json_paths() {
             let method = descriptors::method(rpc.path()).expect("the RPC is in a .proto file");
-            let route = Route {
-                rpc,
-                input: method.input(),
-                output: method.output(),
-            };
+            let route = Route { rpc, input: method.input(), output: method.output() };
             table.insert(*path, route);
         }
     }

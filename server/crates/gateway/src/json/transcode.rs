@@ -64,10 +64,7 @@ impl Unread {
         }
         let end = values.byte_offset();
         let value = self.bytes.split_to(end);
-        *self = Self {
-            bytes: std::mem::take(&mut self.bytes),
-            ..Self::default()
-        };
+        *self = Self { bytes: std::mem::take(&mut self.bytes), ..Self::default() };
         let mut reader = serde_json::Deserializer::from_slice(&value);
         let options = DeserializeOptions::new().deny_unknown_fields(false);
         DynamicMessage::deserialize_with_options(descriptor.clone(), &mut reader, &options)
@@ -391,22 +388,14 @@ mod tests {
                 r#"{"x":[{"y":null}],"key":null,"sort_order":"NEW"}"#,
                 "{}",
             ),
-            (
-                "etcdserverpb.RangeRequest",
-                r#"{"sort_order":7}"#,
-                r#"{"sort_order":7}"#,
-            ),
+            ("etcdserverpb.RangeRequest", r#"{"sort_order":7}"#, r#"{"sort_order":7}"#),
             (
                 "etcdserverpb.TxnRequest",
                 r#"{"success":[{"request_put":{"key":"YQ==","value":""}}]}"#,
                 r#"{"success":[{"request_put":{"key":"YQ=="}}]}"#,
             ),
             // A member of a oneof is written even when it is empty.
-            (
-                "etcdserverpb.Compare",
-                r#"{"version":0,"target":0}"#,
-                r#"{"version":"0"}"#,
-            ),
+            ("etcdserverpb.Compare", r#"{"version":0,"target":0}"#, r#"{"version":"0"}"#),
         ] {
             assert_eq!(round(name, json).as_deref(), Ok(expected), "{json}");
         }
@@ -519,9 +508,6 @@ mod tests {
             assert_eq!(body.next_message(&descriptor), Ok(None));
         }
         let all = started.elapsed();
-        assert!(
-            all < 10 * first,
-            "{first:?} for 4 MiB, {all:?} with 1000 bytes more"
-        );
+        assert!(all < 10 * first, "{first:?} for 4 MiB, {all:?} with 1000 bytes more");
     }
 }

@@ -49,18 +49,9 @@ fn refused(status: StatusCode, text: &'static str) -> Response<ResponseBody> {
     let mut response = Response::new(ResponseBody::plain(text));
     *response.status_mut() = status;
     let headers = response.headers_mut();
-    headers.insert(
-        header::SEC_WEBSOCKET_VERSION,
-        HeaderValue::from_static("13"),
-    );
-    headers.insert(
-        header::CONTENT_TYPE,
-        HeaderValue::from_static("text/plain; charset=utf-8"),
-    );
-    headers.insert(
-        header::X_CONTENT_TYPE_OPTIONS,
-        HeaderValue::from_static("nosniff"),
-    );
+    headers.insert(header::SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13"));
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response
 }
 
@@ -82,10 +73,7 @@ pub fn upgrade<S: Callee>(
     let Some(key) = key else {
         return refused(StatusCode::BAD_REQUEST, "Bad Request\n");
     };
-    let accept = Sha1::new()
-        .chain_update(key.as_bytes())
-        .chain_update(KEY_SUFFIX)
-        .finalize();
+    let accept = Sha1::new().chain_update(key.as_bytes()).chain_update(KEY_SUFFIX).finalize();
     let accept = STANDARD.encode(accept);
     let protocol = request
         .headers()
@@ -108,10 +96,7 @@ pub fn upgrade<S: Callee>(
         headers.insert(header::SEC_WEBSOCKET_ACCEPT, accept);
     }
     if protocol {
-        headers.insert(
-            header::SEC_WEBSOCKET_PROTOCOL,
-            HeaderValue::from_static("Bearer"),
-        );
+        headers.insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static("Bearer"));
     }
     response
 }
@@ -149,9 +134,8 @@ type Socket = WebSocketStream<TokioIo<Upgraded>>;
 
 async fn serve<S: Callee>(gateway: Gateway<S>, call: Request<()>, upgraded: Upgraded) {
     let limit = gateway.json_bytes_max();
-    let config = WebSocketConfig::default()
-        .max_message_size(Some(limit))
-        .max_frame_size(Some(limit));
+    let config =
+        WebSocketConfig::default().max_message_size(Some(limit)).max_frame_size(Some(limit));
     let socket =
         WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Server, Some(config)).await;
     let (mut outgoing, mut incoming) = socket.split();

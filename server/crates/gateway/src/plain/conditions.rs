@@ -84,16 +84,12 @@ impl Conditions {
 
     /// Whether `If-Match` refuses a key that last changed at `revision`; 0: does not exist.
     pub fn if_match_fails(&self, revision: i64) -> bool {
-        self.present
-            .as_ref()
-            .is_some_and(|tags| !tags.matches(revision))
+        self.present.as_ref().is_some_and(|tags| !tags.matches(revision))
     }
 
     /// Whether `If-None-Match` names this revision: the client has it already.
     pub fn is_known(&self, revision: i64) -> bool {
-        self.absent
-            .as_ref()
-            .is_some_and(|tags| tags.matches(revision))
+        self.absent.as_ref().is_some_and(|tags| tags.matches(revision))
     }
 
     /// Whether a transaction can check them without looking first: `If-Match` with several tags
@@ -110,22 +106,14 @@ impl Conditions {
             (Some(_), Some(revision)) => compares.push(changed_at(key, revision, true)),
             (Some(Tags::Any), None) => compares.push(changed_at(key, 0, false)),
             (Some(Tags::Revisions(revisions)), None) => {
-                compares.extend(
-                    revisions
-                        .iter()
-                        .map(|revision| changed_at(key, *revision, true)),
-                );
+                compares.extend(revisions.iter().map(|revision| changed_at(key, *revision, true)));
             }
             (None, _) => {}
         }
         match &self.absent {
             Some(Tags::Any) => compares.push(changed_at(key, 0, true)),
             Some(Tags::Revisions(revisions)) => {
-                compares.extend(
-                    revisions
-                        .iter()
-                        .map(|revision| changed_at(key, *revision, false)),
-                );
+                compares.extend(revisions.iter().map(|revision| changed_at(key, *revision, false)));
             }
             None => {}
         }
@@ -135,11 +123,8 @@ impl Conditions {
 
 /// Whether the key was, or was not, last changed at this revision; a missing key has 0.
 pub fn changed_at(key: &Bytes, revision: i64, equal: bool) -> Compare {
-    let result = if equal {
-        compare::CompareResult::Equal
-    } else {
-        compare::CompareResult::NotEqual
-    };
+    let result =
+        if equal { compare::CompareResult::Equal } else { compare::CompareResult::NotEqual };
     Compare {
         result: result.into(),
         target: compare::CompareTarget::Mod.into(),

@@ -55,9 +55,7 @@ impl Watch {
 /// Why a watch was refused. The reason of one that lacks permission ends with the text of an error, in
 /// whose place a client without a stream would have got that error.
 fn refusal(reason: String) -> Status {
-    let known = EtcdError::ALL
-        .iter()
-        .find(|error| reason.ends_with(error.text()));
+    let known = EtcdError::ALL.iter().find(|error| reason.ends_with(error.text()));
     match known {
         Some(error) => (*error).into(),
         None => Status::failed_precondition(reason),
@@ -73,9 +71,7 @@ impl<S: Callee> Exchange<S> {
             ..Default::default()
         });
         let answers = self.caller.call(rpc::WATCH.path(), one_message(&request));
-        Watch {
-            answers: answers.await,
-        }
+        Watch { answers: answers.await }
     }
 
     /// The last revision that the client has seen.
@@ -106,11 +102,7 @@ impl<S: Callee> Exchange<S> {
             .ok_or_else(|| Problem::new(StatusCode::SERVICE_UNAVAILABLE, "the server stops"))?;
         let current = created.header.map_or(0, |header| header.revision);
         // Later changes follow this event; a client that reconnects continues from here.
-        let ready = event(
-            "ready",
-            Some(seen.unwrap_or(current)),
-            &json!({ "revision": current }),
-        );
+        let ready = event("ready", Some(seen.unwrap_or(current)), &json!({ "revision": current }));
         let pieces = async_stream::stream! {
             yield ready;
             loop {
@@ -126,16 +118,12 @@ impl<S: Callee> Exchange<S> {
                 }
             }
         };
-        let pieces = futures::StreamExt::map(pieces, |piece| {
-            Ok::<_, Status>(http_body::Frame::data(piece))
-        });
+        let pieces =
+            futures::StreamExt::map(pieces, |piece| Ok::<_, Status>(http_body::Frame::data(piece)));
         let body = ResponseBody::pieces(StreamBody::new(pieces));
         let mut response = Response::new(body);
         let headers = response.headers_mut();
-        headers.insert(
-            header::CONTENT_TYPE,
-            HeaderValue::from_static("text/event-stream"),
-        );
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
         set_revision(headers, current);
         Ok(response)

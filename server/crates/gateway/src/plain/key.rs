@@ -73,8 +73,7 @@ impl<S: Callee> Exchange<S> {
         if let Some(seconds) = wait
             && conditions.is_known(found.revision())
         {
-            self.wait_for_change(&key, found.store_revision, seconds)
-                .await?;
+            self.wait_for_change(&key, found.store_revision, seconds).await?;
             found = self.read(&request).await?;
         }
         if conditions.if_match_fails(found.revision()) {
@@ -86,14 +85,12 @@ impl<S: Callee> Exchange<S> {
             match &found.pair {
                 Some(pair) => value(pair),
                 None => {
-                    return Err(
-                        Problem::new(StatusCode::NOT_FOUND, "the key does not exist")
-                            .with_header(header::ETAG, entity_tag(0))
-                            .with_header(
-                                HeaderName::from_static(super::REVISION_HEADER),
-                                found.store_revision.into(),
-                            ),
-                    );
+                    return Err(Problem::new(StatusCode::NOT_FOUND, "the key does not exist")
+                        .with_header(header::ETAG, entity_tag(0))
+                        .with_header(
+                            HeaderName::from_static(super::REVISION_HEADER),
+                            found.store_revision.into(),
+                        ));
                 }
             }
         };
@@ -194,11 +191,7 @@ impl<S: Callee> Exchange<S> {
         let headers = response.headers_mut();
         headers.insert(header::ETAG, entity_tag(revision));
         set_revision(headers, revision);
-        set_life(
-            headers,
-            lease_of_write.lease,
-            lease_of_write.granted_ttl_seconds,
-        );
+        set_life(headers, lease_of_write.lease, lease_of_write.granted_ttl_seconds);
         Ok(response)
     }
 
@@ -212,26 +205,18 @@ impl<S: Callee> Exchange<S> {
             ));
         }
         let Some(ttl) = ttl else {
-            return Ok(WriteLease {
-                lease: lease.unwrap_or(0),
-                granted_ttl_seconds: None,
-            });
+            return Ok(WriteLease { lease: lease.unwrap_or(0), granted_ttl_seconds: None });
         };
         let request = LeaseGrantRequest { ttl, id: 0 };
         let granted: LeaseGrantResponse =
             self.caller.unary(rpc::LEASE_GRANT.path(), &request).await?;
-        Ok(WriteLease {
-            lease: granted.id,
-            granted_ttl_seconds: Some(granted.ttl),
-        })
+        Ok(WriteLease { lease: granted.id, granted_ttl_seconds: Some(granted.ttl) })
     }
 
     /// Ends a lease that was made for a write that did not happen.
     async fn take_back(&self, lease_of_write: &WriteLease) {
         if lease_of_write.granted_ttl_seconds.is_some() {
-            let request = LeaseRevokeRequest {
-                id: lease_of_write.lease,
-            };
+            let request = LeaseRevokeRequest { id: lease_of_write.lease };
             // If this fails too, the lease ends by itself.
             let _: Result<LeaseRevokeResponse, _> =
                 self.caller.unary(rpc::LEASE_REVOKE.path(), &request).await;
@@ -240,10 +225,7 @@ impl<S: Callee> Exchange<S> {
 
     /// Writes; whether the key is new, and the revision.
     async fn put_always(&self, put: &PutRequest) -> Result<(bool, i64), Problem> {
-        let asking = PutRequest {
-            prev_kv: true,
-            ..put.clone()
-        };
+        let asking = PutRequest { prev_kv: true, ..put.clone() };
         let written: Result<PutResponse, _> = self.caller.unary(rpc::PUT.path(), &asking).await;
         let (new, written) = match written {
             Ok(written) => (written.prev_kv.is_none(), written),
@@ -275,11 +257,7 @@ impl<S: Callee> Exchange<S> {
         change: RequestOp,
         conditions: &Conditions,
     ) -> Result<(TxnResponse, Option<i64>), Problem> {
-        let look = RangeRequest {
-            key: key.clone(),
-            keys_only: true,
-            ..Default::default()
-        };
+        let look = RangeRequest { key: key.clone(), keys_only: true, ..Default::default() };
         let mut seen = None;
         if conditions.needs_look() {
             let found = self.read(&look).await?.revision();
@@ -305,23 +283,16 @@ impl<S: Callee> Exchange<S> {
             }
             _ => None,
         };
-        Err(precondition_failed(
-            current.map_or(0, |pair| pair.mod_revision),
-        ))
+        Err(precondition_failed(current.map_or(0, |pair| pair.mod_revision)))
     }
 
     async fn delete(&self, key: Bytes) -> Outcome {
         Query::read(&self.parts.uri, &[])?;
         let conditions = Conditions::read(&self.parts.headers)?;
-        let request = DeleteRangeRequest {
-            key: key.clone(),
-            ..Default::default()
-        };
+        let request = DeleteRangeRequest { key: key.clone(), ..Default::default() };
         let (deleted, revision) = if conditions.is_empty() {
-            let deleted: DeleteRangeResponse = self
-                .caller
-                .unary(rpc::DELETE_RANGE.path(), &request)
-                .await?;
+            let deleted: DeleteRangeResponse =
+                self.caller.unary(rpc::DELETE_RANGE.path(), &request).await?;
             let revision = deleted.header.map_or(0, |header| header.revision);
             (deleted.deleted, revision)
         } else {
@@ -334,10 +305,8 @@ impl<S: Callee> Exchange<S> {
             (deleted, revision_of(&done))
         };
         if deleted == 0 {
-            return Err(
-                Problem::new(StatusCode::NOT_FOUND, "the key does not exist")
-                    .with_header(header::ETAG, entity_tag(0)),
-            );
+            return Err(Problem::new(StatusCode::NOT_FOUND, "the key does not exist")
+                .with_header(header::ETAG, entity_tag(0)));
         }
         let mut response = empty(StatusCode::NO_CONTENT);
         set_revision(response.headers_mut(), revision);
@@ -346,9 +315,7 @@ impl<S: Callee> Exchange<S> {
 }
 
 fn operation(request: request_op::Request) -> RequestOp {
-    RequestOp {
-        request: Some(request),
-    }
+    RequestOp { request: Some(request) }
 }
 
 fn revision_of(response: &TxnResponse) -> i64 {
@@ -375,15 +342,9 @@ fn set_life(headers: &mut HeaderMap, lease: i64, granted_ttl_seconds: Option<i64
 fn value(pair: &KeyValue) -> Response<ResponseBody> {
     let mut response = Response::new(ResponseBody::plain(pair.value.clone()));
     let headers = response.headers_mut();
-    headers.insert(
-        header::CONTENT_TYPE,
-        HeaderValue::from_static("application/octet-stream"),
-    );
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
     // A stored value must not become a page of this origin.
-    headers.insert(
-        header::X_CONTENT_TYPE_OPTIONS,
-        HeaderValue::from_static("nosniff"),
-    );
+    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     set_number(headers, "metastore-create-revision", pair.create_revision);
     set_number(headers, "metastore-mod-revision", pair.mod_revision);
     set_number(headers, "metastore-version", pair.version);

@@ -48,10 +48,7 @@ impl<S: Callee> Exchange<S> {
                 Query::read(&self.parts.uri, &[])?;
                 self.keep_alive(id).await
             }
-            Some(_) => Err(Problem::new(
-                StatusCode::NOT_FOUND,
-                "a lease has only /keepalive",
-            )),
+            Some(_) => Err(Problem::new(StatusCode::NOT_FOUND, "a lease has only /keepalive")),
         }
     }
 
@@ -73,10 +70,8 @@ impl<S: Callee> Exchange<S> {
 
     async fn time_to_live(&self, id: i64) -> Outcome {
         let request = LeaseTimeToLiveRequest { id, keys: true };
-        let lease: LeaseTimeToLiveResponse = self
-            .caller
-            .unary(rpc::LEASE_TIME_TO_LIVE.path(), &request)
-            .await?;
+        let lease: LeaseTimeToLiveResponse =
+            self.caller.unary(rpc::LEASE_TIME_TO_LIVE.path(), &request).await?;
         if lease.ttl < 0 {
             return Err(no_lease());
         }
@@ -91,10 +86,7 @@ impl<S: Callee> Exchange<S> {
 
     async fn keep_alive(&self, id: i64) -> Outcome {
         let request = one_message(&LeaseKeepAliveRequest { id });
-        let mut answers = self
-            .caller
-            .call(rpc::LEASE_KEEP_ALIVE.path(), request)
-            .await;
+        let mut answers = self.caller.call(rpc::LEASE_KEEP_ALIVE.path(), request).await;
         let message = answers.only().await?;
         let renewed = LeaseKeepAliveResponse::decode(message)
             .map_err(|error| Problem::internal(&error.to_string()))?;
@@ -106,10 +98,7 @@ impl<S: Callee> Exchange<S> {
 
     async fn revoke(&self, id: i64) -> Outcome {
         let request = LeaseRevokeRequest { id };
-        let _: LeaseRevokeResponse = self
-            .caller
-            .unary(rpc::LEASE_REVOKE.path(), &request)
-            .await?;
+        let _: LeaseRevokeResponse = self.caller.unary(rpc::LEASE_REVOKE.path(), &request).await?;
         Ok(empty(StatusCode::NO_CONTENT))
     }
 }

@@ -36,26 +36,12 @@ impl<S: Callee> Exchange<S> {
     }
 
     async fn list(&self) -> Outcome {
-        let known = [
-            "prefix",
-            "after",
-            "limit",
-            "revision",
-            "values",
-            "serializable",
-        ];
+        let known = ["prefix", "after", "limit", "revision", "values", "serializable"];
         let query = Query::read(&self.parts.uri, &known)?;
         let prefix = query.bytes("prefix").unwrap_or_default();
         let values = query.flag("values")?;
-        let most = if values {
-            PAGE_VALUES_MAX
-        } else {
-            PAGE_ITEMS_MAX
-        };
-        let limit = query
-            .integer("limit", 1)?
-            .unwrap_or(PAGE_ITEMS_DEFAULT)
-            .min(most);
+        let most = if values { PAGE_VALUES_MAX } else { PAGE_ITEMS_MAX };
+        let limit = query.integer("limit", 1)?.unwrap_or(PAGE_ITEMS_DEFAULT).min(most);
         let (mut key, range_end) = prefix_range(prefix);
         if let Some(after) = query.bytes("after") {
             if !after.starts_with(prefix) {
@@ -75,20 +61,13 @@ impl<S: Callee> Exchange<S> {
         let response = self.range(&request).await?;
         let store_revision = response.header.map_or(0, |header| header.revision);
         // All pages show the state of the first one.
-        let revision = if request.revision > 0 {
-            request.revision
-        } else {
-            store_revision
-        };
+        let revision = if request.revision > 0 { request.revision } else { store_revision };
         let pairs: Vec<KeyValue> = response.kvs.iter().map(fields).collect::<Result<_, _>>()?;
         let shown = i64::try_from(pairs.len()).unwrap_or(i64::MAX);
         let mut page = Map::new();
         page.insert("revision".into(), revision.into());
         page.insert("remaining".into(), (response.count - shown).into());
-        page.insert(
-            "items".into(),
-            pairs.iter().map(|pair| item(pair, values)).collect(),
-        );
+        page.insert("items".into(), pairs.iter().map(|pair| item(pair, values)).collect());
         let next = pairs
             .last()
             .filter(|_| response.more)
@@ -117,15 +96,9 @@ impl<S: Callee> Exchange<S> {
             ));
         }
         let (key, range_end) = prefix_range(prefix);
-        let request = DeleteRangeRequest {
-            key,
-            range_end,
-            ..Default::default()
-        };
-        let deleted: DeleteRangeResponse = self
-            .caller
-            .unary(rpc::DELETE_RANGE.path(), &request)
-            .await?;
+        let request = DeleteRangeRequest { key, range_end, ..Default::default() };
+        let deleted: DeleteRangeResponse =
+            self.caller.unary(rpc::DELETE_RANGE.path(), &request).await?;
         let revision = deleted.header.map_or(0, |header| header.revision);
         let body = json!({ "deleted": deleted.deleted, "revision": revision });
         let mut response = super::json(StatusCode::OK, body.to_string().into());

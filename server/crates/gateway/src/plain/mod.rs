@@ -63,14 +63,9 @@ pub fn owns(path: &str) -> bool {
 
 /// Lists the headers of the API for browsers.
 pub fn allow_headers(headers: &mut HeaderMap) {
-    headers.insert(
-        header::ACCESS_CONTROL_ALLOW_HEADERS,
-        HeaderValue::from_static(ALLOWED_HEADERS),
-    );
-    headers.insert(
-        header::ACCESS_CONTROL_EXPOSE_HEADERS,
-        HeaderValue::from_static(EXPOSED_HEADERS),
-    );
+    headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, HeaderValue::from_static(ALLOWED_HEADERS));
+    headers
+        .insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static(EXPOSED_HEADERS));
 }
 
 /// The plain HTTP API of a member.
@@ -137,9 +132,7 @@ impl<S: Callee> Exchange<S> {
         if let Some(key) = path.strip_prefix(KEY_PREFIX) {
             let key = key_text::decode(key).map_err(Problem::bad_request)?;
             if key.is_empty() {
-                return Err(Problem::bad_request(
-                    "the key is empty: list keys with /kv?prefix=",
-                ));
+                return Err(Problem::bad_request("the key is empty: list keys with /kv?prefix="));
             }
             return self.key(key, body).await;
         }
@@ -200,17 +193,15 @@ impl<S: Callee> Exchange<S> {
 }
 
 fn fields(pair: &metastore_proto::EncodedKeyValue) -> Result<KeyValue, Problem> {
-    pair.decode()
-        .map_err(|error| Problem::internal(&error.to_string()))
+    pair.decode().map_err(|error| Problem::internal(&error.to_string()))
 }
 
 fn json(status: StatusCode, body: Bytes) -> Response<ResponseBody> {
     let mut response = Response::new(ResponseBody::plain(body));
     *response.status_mut() = status;
-    response.headers_mut().insert(
-        header::CONTENT_TYPE,
-        HeaderValue::from_static("application/json"),
-    );
+    response
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
     response
 }
 

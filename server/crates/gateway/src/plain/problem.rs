@@ -21,11 +21,7 @@ pub struct Problem {
 impl Problem {
     /// A problem with a status of its own.
     pub fn new(status: StatusCode, detail: &str) -> Self {
-        Self {
-            status,
-            detail: detail.to_owned(),
-            headers: Vec::new(),
-        }
+        Self { status, detail: detail.to_owned(), headers: Vec::new() }
     }
 
     /// The request makes no sense.
@@ -49,10 +45,8 @@ impl Problem {
     /// The resource does not have this method.
     pub fn method_not_allowed(methods: &[Method]) -> Self {
         let names: Vec<_> = methods.iter().map(Method::as_str).collect();
-        let mut problem = Self::new(
-            StatusCode::METHOD_NOT_ALLOWED,
-            "the resource does not have this method",
-        );
+        let mut problem =
+            Self::new(StatusCode::METHOD_NOT_ALLOWED, "the resource does not have this method");
         if let Ok(value) = HeaderValue::from_str(&names.join(", ")) {
             problem.headers.push((header::ALLOW, value));
         }
@@ -75,10 +69,9 @@ impl Problem {
         let mut response = Response::new(ResponseBody::plain(body.to_string()));
         *response.status_mut() = self.status;
         response.headers_mut().extend(self.headers);
-        response.headers_mut().insert(
-            header::CONTENT_TYPE,
-            HeaderValue::from_static("application/problem+json"),
-        );
+        response
+            .headers_mut()
+            .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
         response
     }
 }
@@ -92,10 +85,7 @@ fn status_of(status: &Status) -> StatusCode {
         (EtcdError::NoSpace, StatusCode::INSUFFICIENT_STORAGE),
         (EtcdError::RequestTooLarge, StatusCode::PAYLOAD_TOO_LARGE),
         (EtcdError::LeaseNotFound, StatusCode::NOT_FOUND),
-        (
-            EtcdError::RequestTooManyRequests,
-            StatusCode::TOO_MANY_REQUESTS,
-        ),
+        (EtcdError::RequestTooManyRequests, StatusCode::TOO_MANY_REQUESTS),
     ];
     SPECIAL
         .iter()

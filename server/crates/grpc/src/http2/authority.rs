@@ -210,9 +210,8 @@ mod tests {
         0xb8, 0x6e, 0x09, 0x97, 0x5f, 0xff, 0xe7,
     ];
     /// `www.example.com`, from RFC 7541.
-    const EXAMPLE: &[u8] = &[
-        0xf1, 0xe3, 0xc2, 0xe5, 0xf2, 0x3a, 0x6b, 0xa0, 0xab, 0x90, 0xf4, 0xff,
-    ];
+    const EXAMPLE: &[u8] =
+        &[0xf1, 0xe3, 0xc2, 0xe5, 0xf2, 0x3a, 0x6b, 0xa0, 0xab, 0x90, 0xf4, 0xff];
 
     /// The headers of a request: POST, a path of its own, this field, and one more.
     fn block(authority: &[u8]) -> Vec<u8> {
@@ -232,10 +231,7 @@ mod tests {
 
     #[test]
     fn a_compressed_value_becomes_letters_that_take_the_same_space() {
-        assert_eq!(
-            decompress(INITIALLY).unwrap(),
-            (b"#initially=[127.0.0.1:2379]".to_vec(), 173)
-        );
+        assert_eq!(decompress(INITIALLY).unwrap(), (b"#initially=[127.0.0.1:2379]".to_vec(), 173));
         let before = block(&compressed(INITIALLY));
         let after = replaced(0, &before);
         let value = 8..8 + INITIALLY.len();

@@ -74,10 +74,7 @@ pub(super) struct FrameQueue {
 impl FrameQueue {
     /// A queue whose first frame comes after so many other bytes.
     pub(super) fn after(bytes: usize) -> Self {
-        Self {
-            payload_left: bytes,
-            ..Self::default()
-        }
+        Self { payload_left: bytes, ..Self::default() }
     }
 
     /// The bytes that may go on.
@@ -152,9 +149,7 @@ impl FrameQueue {
 
 /// A frame as it is sent.
 pub(super) fn encode(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
-    let [_, length @ ..] = u32::try_from(payload.len())
-        .expect("payloads are small")
-        .to_be_bytes();
+    let [_, length @ ..] = u32::try_from(payload.len()).expect("payloads are small").to_be_bytes();
     let mut frame = Vec::with_capacity(HEAD_BYTES + payload.len());
     frame.extend(length);
     frame.extend([kind, flags]);
@@ -196,12 +191,7 @@ mod tests {
                 }
                 queue.release_buffer();
             }
-            let expected = [
-                (DATA, 1, 3, 40),
-                (HEADERS, 4, 5, 7),
-                (PING, 0, 0, 8),
-                (DATA, 0, 3, 0),
-            ];
+            let expected = [(DATA, 1, 3, 40), (HEADERS, 4, 5, 7), (PING, 0, 0, 8), (DATA, 0, 3, 0)];
             assert_eq!(heads, expected, "in portions of {portion}");
             assert_eq!(passed, bytes, "in portions of {portion}");
             assert!(queue.is_between_frames());

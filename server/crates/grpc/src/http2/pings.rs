@@ -49,11 +49,7 @@ impl PingCount {
             return;
         }
         let is_idle = Arc::strong_count(&self.open_requests) == 1;
-        let interval_min = if is_idle {
-            IDLE_INTERVAL_MIN
-        } else {
-            self.interval_min
-        };
+        let interval_min = if is_idle { IDLE_INTERVAL_MIN } else { self.interval_min };
         if last_ping.is_some_and(|last| now.duration_since(last) < interval_min) {
             self.early_pings = self.early_pings.saturating_add(1);
         }

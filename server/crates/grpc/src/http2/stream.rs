@@ -295,10 +295,7 @@ mod tests {
     async fn all_answers_of_a_turn_leave_in_one_write() {
         let (mut client, pipe) = duplex(1 << 20);
         let writes = Arc::new(AtomicUsize::new(0));
-        let socket = CountedSocket {
-            pipe,
-            writes: Arc::clone(&writes),
-        };
+        let socket = CountedSocket { pipe, writes: Arc::clone(&writes) };
         let stream = FrameStream::new(socket, None);
         let mut hyper = stream.clone();
         let mut serving = pin!(stream.serve(async move {
@@ -387,10 +384,7 @@ mod tests {
             Ok(())
         }));
         client.write_all(PREFACE).await.unwrap();
-        client
-            .write_all(&frames::encode(frames::HEADERS, 5, 3, b"\x83"))
-            .await
-            .unwrap();
+        client.write_all(&frames::encode(frames::HEADERS, 5, 3, b"\x83")).await.unwrap();
         for _ in 0..4 {
             let ping = frames::encode(frames::PING, 0, 0, &[0; 8]);
             client.write_all(&ping).await.unwrap();

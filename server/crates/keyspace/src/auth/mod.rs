@@ -167,11 +167,7 @@ impl AuthManager {
 
     /// Starts to apply a batch of commands.
     pub fn begin(&self) -> AuthBatch {
-        AuthBatch {
-            state: self.state(),
-            changed: false,
-            tokens: Vec::new(),
-        }
+        AuthBatch { state: self.state(), changed: false, tokens: Vec::new() }
     }
 
     /// Publishes what a batch changed, after it was written.
@@ -264,12 +260,7 @@ impl AuthBatch {
     /// # Errors
     /// The engine's, and when a row is damaged.
     pub fn replace(&mut self, applier: &mut Applier, users: &UserTable) -> Result<(), EngineError> {
-        let rows = || {
-            users
-                .rows
-                .iter()
-                .map(|row| (row.key.clone(), row.value.clone()))
-        };
+        let rows = || users.rows.iter().map(|row| (row.key.clone(), row.value.clone()));
         self.state = Arc::new(AuthState::load(rows())?);
         self.changed = true;
         for (key, _) in applier.scan_rows(Table::Auth, b"")? {

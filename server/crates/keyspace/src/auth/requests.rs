@@ -28,9 +28,7 @@ const VERIFY_ONLY: &str = "auth: token signing attempted with verify-only key";
 
 fn random_letters() -> String {
     let mut random = rand::rng();
-    (0..TOKEN_LETTERS)
-        .map(|_| LETTERS[random.random_range(0..LETTERS.len())] as char)
-        .collect()
+    (0..TOKEN_LETTERS).map(|_| LETTERS[random.random_range(0..LETTERS.len())] as char).collect()
 }
 
 impl AuthManager {
@@ -51,8 +49,7 @@ impl AuthManager {
 
     async fn hash(&self, password: String) -> Result<Bytes, RequestError> {
         let (cost, salt) = (self.bcrypt_cost, rand::random());
-        self.with_password(move || password::hash(&password, cost, salt))
-            .await?
+        self.with_password(move || password::hash(&password, cost, salt)).await?
     }
 
     /// The auth revision at which the password of a user was right.
@@ -163,9 +160,7 @@ impl Keyspace {
     /// # Errors
     /// `invalid auth token`, `user name is empty`, `user name not found`, `permission denied`.
     pub async fn check_admin(&self, credentials: &Credentials) -> Result<(), EtcdError> {
-        self.authorize(credentials, AuthState::check_admin)
-            .await
-            .map(|_| ())
+        self.authorize(credentials, AuthState::check_admin).await.map(|_| ())
     }
 
     /// Whether a client has sent valid credentials.
@@ -173,9 +168,7 @@ impl Keyspace {
     /// # Errors
     /// `invalid auth token`, `user name is empty`.
     pub async fn check_identified(&self, credentials: &Credentials) -> Result<(), EtcdError> {
-        self.authorize(credentials, AuthState::check_identified)
-            .await
-            .map(|_| ())
+        self.authorize(credentials, AuthState::check_identified).await.map(|_| ())
     }
 
     /// Whether what a client was permitted still holds after its read. A change of users or roles
@@ -225,13 +218,10 @@ impl Keyspace {
                 TokenProvider::Simple(_) => random_letters(),
                 TokenProvider::Jwt(_) | TokenProvider::None => String::new(),
             };
-            let command = AuthenticateCommand {
-                name: name.to_owned(),
-                simple_token_prefix: prefix.clone(),
-            };
-            let applied = self
-                .propose_auth(Request::Authenticate(command), &Credentials::None)
-                .await?;
+            let command =
+                AuthenticateCommand { name: name.to_owned(), simple_token_prefix: prefix.clone() };
+            let applied =
+                self.propose_auth(Request::Authenticate(command), &Credentials::None).await?;
             let token = self.auth().token(name, &prefix, &applied)?;
             // The password may have been changed between its check and the entry.
             if checked_revision == self.auth().revision() {
@@ -256,13 +246,8 @@ impl Keyspace {
             Some(UserAddOptions { no_password: true }) => Bytes::new(),
             _ => self.auth().hash(password).await?,
         };
-        let command = UserAddCommand {
-            name,
-            password_hash,
-            options,
-        };
-        self.propose_auth(Request::AuthUserAdd(command), credentials)
-            .await
+        let command = UserAddCommand { name, password_hash, options };
+        self.propose_auth(Request::AuthUserAdd(command), credentials).await
     }
 
     /// Changes a user's password. Without one, a client may give a hash in base64.
@@ -284,12 +269,8 @@ impl Keyspace {
         } else {
             self.auth().hash(password).await?
         };
-        let command = UserChangePasswordCommand {
-            name,
-            password_hash,
-        };
-        self.propose_auth(Request::AuthUserChangePassword(command), credentials)
-            .await
+        let command = UserChangePasswordCommand { name, password_hash };
+        self.propose_auth(Request::AuthUserChangePassword(command), credentials).await
     }
 
     /// Sets root's password on behalf of the member itself. Returns false if nothing was changed: authentication is off, root has
@@ -305,25 +286,19 @@ impl Keyspace {
             return Ok(false);
         };
         let (hash, given) = (root.record.password.clone(), wanted.to_owned());
-        let fits = self
-            .auth()
-            .with_password(move || password::verify(&given, &hash));
+        let fits = self.auth().with_password(move || password::verify(&given, &hash));
         if fits.await? {
             return Ok(false);
         }
         let member = Credentials::CommonName(ROOT.into());
-        self.change_password(ROOT.to_owned(), wanted.to_owned(), "", &member)
-            .await?;
+        self.change_password(ROOT.to_owned(), wanted.to_owned(), "", &member).await?;
         Ok(true)
     }
 }
 
 fn refuse(credentials: &Credentials) -> EtcdError {
     if let Credentials::Token(token) = credentials {
-        tracing::warn!(
-            "token-fingerprint" = fingerprint(token.as_bytes()),
-            "invalid auth token"
-        );
+        tracing::warn!("token-fingerprint" = fingerprint(token.as_bytes()), "invalid auth token");
     }
     EtcdError::InvalidAuthToken
 }

@@ -99,14 +99,8 @@ mod tests {
         assert_eq!(direct_writers.last(second(60)), None);
         direct_writers.note(&came(4), &[], second(60));
         direct_writers.note(&came(5), &[], second(61));
-        assert_eq!(
-            direct_writers.last(second(62)),
-            None,
-            "a member may still tell"
-        );
-        let last = direct_writers
-            .last(second(70))
-            .expect("no member reported it");
+        assert_eq!(direct_writers.last(second(62)), None, "a member may still tell");
+        let last = direct_writers.last(second(70)).expect("no member reported it");
         assert_eq!((last.key.as_str(), last.changes), ("key5", 2));
         assert_eq!(direct_writers.last(second(61 + 60)), None);
     }

@@ -30,11 +30,7 @@ pub struct Standstill {
 
 impl fmt::Display for Standstill {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            formatter,
-            "the copy of the followed cluster stands still: {}",
-            self.reason
-        )
+        write!(formatter, "the copy of the followed cluster stands still: {}", self.reason)
     }
 }
 
@@ -56,27 +52,21 @@ impl Pace {
         let mut word = self.word.lock();
         let interval = word.as_ref().map_or(Duration::ZERO, |word| now - word.at);
         let age_max = (2 * interval).clamp(WORD_AGE_MIN, WORD_AGE_MAX);
-        *word = Some(Word {
-            at: now,
-            counts_until: now + age_max,
-            problem,
-        });
+        *word = Some(Word { at: now, counts_until: now + age_max, problem });
     }
 
     /// Brings the standstill up to date. To be called after each change of the record or the word, and from time to time.
     pub(super) fn judge(&self, record: Option<&Record>, now: Instant) {
-        let found = record
-            .filter(|record| decides_there(record))
-            .and_then(|record| {
-                let is_final = !record.final_problem.is_empty();
-                let reason = match &*self.word.lock() {
-                    _ if is_final => record.final_problem.clone(),
-                    Some(word) if !word.problem.is_empty() => word.problem.clone(),
-                    Some(word) if now < word.counts_until => return None,
-                    _ => NO_WORD.to_owned(),
-                };
-                Some(Standstill { reason, is_final })
-            });
+        let found = record.filter(|record| decides_there(record)).and_then(|record| {
+            let is_final = !record.final_problem.is_empty();
+            let reason = match &*self.word.lock() {
+                _ if is_final => record.final_problem.clone(),
+                Some(word) if !word.problem.is_empty() => word.problem.clone(),
+                Some(word) if now < word.counts_until => return None,
+                _ => NO_WORD.to_owned(),
+            };
+            Some(Standstill { reason, is_final })
+        });
         self.standstill.send_if_modified(|before| {
             if *before == found {
                 return false;

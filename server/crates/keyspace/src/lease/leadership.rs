@@ -93,9 +93,8 @@ pub async fn revoke_due(
             break;
         }
         offered += due.len();
-        let revokes = due
-            .into_iter()
-            .map(|id| revoke_expired(consensus, leases, id, term, timeout));
+        let revokes =
+            due.into_iter().map(|id| revoke_expired(consensus, leases, id, term, timeout));
         let outcomes = futures::future::join_all(revokes).await;
         revoked += outcomes.into_iter().map(u64::from).sum::<u64>();
     }
@@ -110,10 +109,7 @@ async fn revoke_expired(
     timeout: Duration,
 ) -> bool {
     let command = Command {
-        request: Some(Request::LeaseRevoke(LeaseRevokeCommand {
-            id,
-            expired_in_term: term,
-        })),
+        request: Some(Request::LeaseRevoke(LeaseRevokeCommand { id, expired_in_term: term })),
         ..Command::default()
     };
     let proposal = consensus.propose_in_term(Bytes::from(command.encode_to_vec()), term);

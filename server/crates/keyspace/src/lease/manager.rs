@@ -54,10 +54,7 @@ impl LeaseManager {
         };
         Self {
             started: Instant::now(),
-            state: Mutex::new(State {
-                queue: ExpiryQueue::new(options),
-                term: 0,
-            }),
+            state: Mutex::new(State { queue: ExpiryQueue::new(options), term: 0 }),
             changed: Notify::new(),
         }
     }
@@ -180,10 +177,7 @@ impl LeaseManager {
         queue
             .due_checkpoints(self.now(), CHECKPOINT_BATCH_MAX)
             .into_iter()
-            .map(|due| LeaseCheckpoint {
-                id: due.id,
-                remaining_ttl: due.remaining_ttl,
-            })
+            .map(|due| LeaseCheckpoint { id: due.id, remaining_ttl: due.remaining_ttl })
             .collect()
     }
 

@@ -99,12 +99,8 @@ impl Keyspace {
     }
 
     async fn clear_checkpoint(&self, id: i64) -> Result<(), EtcdError> {
-        let request = LeaseCheckpointRequest {
-            checkpoints: vec![LeaseCheckpoint {
-                id,
-                remaining_ttl: 0,
-            }],
-        };
+        let request =
+            LeaseCheckpointRequest { checkpoints: vec![LeaseCheckpoint { id, remaining_ttl: 0 }] };
         match self.propose(request, &Credentials::None).await {
             Ok(_) => Ok(()),
             Err(RequestError::Etcd(error)) => Err(error),
@@ -128,9 +124,7 @@ impl Keyspace {
             return Ok(());
         }
         // As in etcd, a missing leader is reported before a missing permission.
-        self.replication
-            .wait_for_leader(self.replication.request_timeout())
-            .await?;
+        self.replication.wait_for_leader(self.replication.request_timeout()).await?;
         // Its keys may be on their way through the log, if the lease itself is.
         if self.replication.is_leader() && self.reader().lease(id)?.is_none() {
             self.catch_up().await?;
@@ -190,17 +184,13 @@ impl Keyspace {
         credentials: &Credentials,
     ) -> Result<i64, RequestError> {
         self.check_lease_renew(id, credentials).await?;
-        let question = LeaseRenewQuestion {
-            id,
-            keyspace: DEFAULT_KEYSPACE,
-        };
+        let question = LeaseRenewQuestion { id, keyspace: DEFAULT_KEYSPACE };
         let patience = self.replication.request_timeout();
         let own = || async {
             let answer = self.replication.ask_leader(&question, self, patience);
             Ok(answer.await?.ttl)
         };
-        self.ask_about_lease(own, |source| source.renew_lease(id))
-            .await
+        self.ask_about_lease(own, |source| source.renew_lease(id)).await
     }
 
     /// A lease's time to live; TTL −1 for an unknown lease.
@@ -212,18 +202,14 @@ impl Keyspace {
         request: &LeaseTimeToLiveRequest,
     ) -> Result<LeaseTimeToLiveResponse, RequestError> {
         let own = || self.own_lease_time_to_live(request);
-        self.ask_about_lease(own, |source| source.lease_time_to_live(*request))
-            .await
+        self.ask_about_lease(own, |source| source.lease_time_to_live(*request)).await
     }
 
     async fn own_lease_time_to_live(
         &self,
         request: &LeaseTimeToLiveRequest,
     ) -> Result<LeaseTimeToLiveResponse, RequestError> {
-        let question = LeaseTimeToLiveQuestion {
-            id: request.id,
-            keyspace: DEFAULT_KEYSPACE,
-        };
+        let question = LeaseTimeToLiveQuestion { id: request.id, keyspace: DEFAULT_KEYSPACE };
         let patience = self.replication.request_timeout();
         let answer = self.replication.ask_leader(&question, self, patience);
         let mut response = answer.await?;
@@ -242,11 +228,5 @@ impl Keyspace {
 }
 
 fn unknown_lease(id: i64) -> LeaseTimeToLiveResponse {
-    LeaseTimeToLiveResponse {
-        header: None,
-        id,
-        ttl: -1,
-        granted_ttl: 0,
-        keys: Vec::new(),
-    }
+    LeaseTimeToLiveResponse { header: None, id, ttl: -1, granted_ttl: 0, keys: Vec::new() }
 }

@@ -39,10 +39,9 @@ impl LeaderOnlyHandler<MembershipCommand> for Member {
             match &changed {
                 Ok(()) => METRICS.learner_promote_successes.inc(),
                 Err(LeaderCallError::NotLeader) => {}
-                Err(LeaderCallError::Failed(error)) => METRICS
-                    .learner_promote_failures
-                    .with_label_values(&[error.to_string()])
-                    .inc(),
+                Err(LeaderCallError::Failed(error)) => {
+                    METRICS.learner_promote_failures.with_label_values(&[error.to_string()]).inc()
+                }
             }
         }
         changed
@@ -60,10 +59,7 @@ impl Member {
         is_learner: bool,
     ) -> Result<(MemberRecord, Vec<MemberRecord>), RequestError> {
         let peer_urls = parse_peer_urls(peer_urls)?;
-        let now = SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .unwrap_or_default()
-            .as_secs();
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let member = MemberRecord {
             // etcd leaves the cluster token out of the ids of members that are added later.
             id: identity::added_member_id(&peer_urls, "", now.cast_signed()),
@@ -118,8 +114,7 @@ impl Member {
         }
         let target = Bytes::copy_from_slice(&target.to_be_bytes());
         let patience = self.replication.request_timeout();
-        self.call_member(leader, PeerCall::MoveLeader, target, patience)
-            .await
+        self.call_member(leader, PeerCall::MoveLeader, target, patience).await
     }
 
     /// Makes another voter the leader, as etcd's MoveLeader.
@@ -131,11 +126,7 @@ impl Member {
             return Err(EtcdError::NotLeader.into());
         }
         let directory = self.directory.current();
-        if directory
-            .members
-            .get(&target)
-            .is_none_or(|member| member.is_learner)
-        {
+        if directory.members.get(&target).is_none_or(|member| member.is_learner) {
             return Err(EtcdError::BadLeaderTransferee.into());
         }
         if target == self.replication.member_id {
@@ -150,12 +141,7 @@ impl Member {
         };
         // When it gets no vote, the transfer fails and says so.
         let _ = tokio::time::timeout(patience, has_vote).await;
-        match self
-            .replication
-            .consensus
-            .transfer_leader(target, patience)
-            .await
-        {
+        match self.replication.consensus.transfer_leader(target, patience).await {
             Ok(()) => Ok(()),
             Err(TransferError::NotLeader { .. }) => Err(EtcdError::NotLeader.into()),
             Err(_) => Err(RequestError::Unknown(
@@ -357,11 +343,7 @@ impl Member {
         }
         let directory = self.directory.current();
         // A learner has no part in the quorum, and an unknown id is refused later, by its name.
-        if directory
-            .members
-            .get(&id)
-            .is_none_or(|member| member.is_learner)
-        {
+        if directory.members.get(&id).is_none_or(|member| member.is_learner) {
             return Ok(());
         }
         let (started, voters) = self.started_voters(Some(id));
@@ -383,24 +365,15 @@ impl Member {
     }
 
     fn voter_ids(&self) -> BTreeSet<u64> {
-        self.directory
-            .current()
-            .voters()
-            .map(|member| member.id)
-            .collect()
+        self.directory.current().voters().map(|member| member.id).collect()
     }
 
     /// How many voters have started (published a name), and how many there are, without `except`.
     fn started_voters(&self, except: Option<u64>) -> (usize, usize) {
         let directory = self.directory.current();
-        let voters: Vec<_> = directory
-            .voters()
-            .filter(|member| Some(member.id) != except)
-            .collect();
-        let started = voters
-            .iter()
-            .filter(|member| !member.name.is_empty())
-            .count();
+        let voters: Vec<_> =
+            directory.voters().filter(|member| Some(member.id) != except).collect();
+        let started = voters.iter().filter(|member| !member.name.is_empty()).count();
         (started, voters.len())
     }
 }
@@ -431,11 +404,7 @@ pub async fn give_votes(member: Arc<Member>) {
         for id in member.waiting_for_votes() {
             let change = MembershipChange::Promote(id);
             // The entry has no command, so it has no answer to look at. A failed attempt is repeated later.
-            let _ = member
-                .replication
-                .consensus
-                .change_membership(change, Bytes::new())
-                .await;
+            let _ = member.replication.consensus.change_membership(change, Bytes::new()).await;
             if member.replication.consensus.voters().contains(&id) {
                 tracing::info!(
                     "member-id" = format!("{id:x}"),

@@ -41,9 +41,7 @@ pub struct MemberDirectory {
 impl MemberDirectory {
     /// A handle on a loaded directory.
     pub fn new(directory: Directory) -> Self {
-        Self {
-            current: ArcSwap::from_pointee(directory),
-        }
+        Self { current: ArcSwap::from_pointee(directory) }
     }
 
     /// The directory as of the last applied command.
@@ -148,10 +146,7 @@ impl MemberDirectory {
         }
         let taken = directory.members.values().any(|member| {
             member.id != update.id
-                && member
-                    .peer_urls
-                    .iter()
-                    .any(|url| update.peer_urls.contains(url))
+                && member.peer_urls.iter().any(|url| update.peer_urls.contains(url))
         });
         if taken {
             return Err(EtcdError::PeerURLExist);
@@ -210,10 +205,9 @@ impl MemberDirectory {
 fn log_change(change: &membership_command::Change) {
     match change {
         membership_command::Change::Add(member) => log_addition(member),
-        membership_command::Change::Remove(id) => tracing::info!(
-            "removed-remote-peer-id" = format!("{id:x}"),
-            "removed member"
-        ),
+        membership_command::Change::Remove(id) => {
+            tracing::info!("removed-remote-peer-id" = format!("{id:x}"), "removed member")
+        }
         membership_command::Change::Promote(id) => {
             tracing::info!("promoted-member-id" = format!("{id:x}"), "promote member")
         }
@@ -238,23 +232,15 @@ fn log_cluster_version(before: &Directory, after: &Directory) {
         return;
     };
     match before.version() {
-        None => tracing::info!(
-            "cluster-version" = version.short(),
-            "set initial cluster version"
-        ),
-        Some(old) => tracing::info!(
-            from = old.short(),
-            to = version.short(),
-            "updated cluster version"
-        ),
+        None => tracing::info!("cluster-version" = version.short(), "set initial cluster version"),
+        Some(old) => {
+            tracing::info!(from = old.short(), to = version.short(), "updated cluster version")
+        }
     }
     if after.storage_version() == before.storage_version() {
         return;
     }
-    tracing::info!(
-        "new-storage-version" = version.to_string(),
-        "updated storage version"
-    );
+    tracing::info!("new-storage-version" = version.to_string(), "updated storage version");
     if let Some(target) = &after.downgrade_target {
         tracing::info!(
             "target-version" = target,
@@ -266,12 +252,7 @@ fn log_cluster_version(before: &Directory, after: &Directory) {
 
 /// Leaves `id` as the only member and voter.
 fn force_single(applier: &mut Applier, directory: &mut Directory, id: u64) {
-    let others: Vec<u64> = directory
-        .members
-        .keys()
-        .copied()
-        .filter(|other| *other != id)
-        .collect();
+    let others: Vec<u64> = directory.members.keys().copied().filter(|other| *other != id).collect();
     for other in others {
         applier.delete_row(Table::Members, member_key(other));
         applier.put_row(Table::Members, removed_key(other), Bytes::new());
@@ -285,9 +266,5 @@ fn force_single(applier: &mut Applier, directory: &mut Directory, id: u64) {
 }
 
 fn put_member(applier: &mut Applier, member: &MemberRecord) {
-    applier.put_row(
-        Table::Members,
-        member_key(member.id),
-        member.encode_to_vec().into(),
-    );
+    applier.put_row(Table::Members, member_key(member.id), member.encode_to_vec().into());
 }

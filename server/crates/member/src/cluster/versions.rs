@@ -70,9 +70,7 @@ fn decide(cluster: Option<Version>, lowest: Option<Version>, target: Option<Vers
 /// Whether all members run the target of a downgrade; nothing in `members` for one that did not
 /// answer.
 fn is_downgraded(target: Version, members: &[Option<Version>]) -> bool {
-    members
-        .iter()
-        .all(|member| member.is_some_and(|version| version.of_cluster() == target))
+    members.iter().all(|member| member.is_some_and(|version| version.of_cluster() == target))
 }
 
 impl Member {
@@ -119,9 +117,7 @@ impl Member {
     async fn check_downgrade(&self, target: Version) -> Result<(), RequestError> {
         self.replication.linearize().await?;
         let directory = self.directory.current();
-        let cluster = directory
-            .version()
-            .ok_or(EtcdError::ClusterVersionUnavailable)?;
+        let cluster = directory.version().ok_or(EtcdError::ClusterVersionUnavailable)?;
         if target != cluster.one_minor_lower() {
             return Err(EtcdError::InvalidDowngradeTargetVersion.into());
         }
@@ -158,9 +154,7 @@ impl Member {
             enabled: target.is_some(),
             target_version: target.map(|target| target.to_string()).unwrap_or_default(),
         };
-        self.propose(Request::DowngradeInfoSet(request))
-            .await
-            .map(drop)
+        self.propose(Request::DowngradeInfoSet(request)).await.map(drop)
     }
 
     fn downgrade_response(&self) -> DowngradeResponse {
@@ -192,11 +186,8 @@ impl Member {
     /// one without the answers of all members only if `patience_is_over`.
     async fn look_at_versions(&self, patience_is_over: bool) {
         let members = self.member_versions().await;
-        let lowest = if members.contains(&None) {
-            None
-        } else {
-            members.into_iter().flatten().min()
-        };
+        let lowest =
+            if members.contains(&None) { None } else { members.into_iter().flatten().min() };
         let directory = self.directory.current();
         let cluster = directory.version();
         if cluster.is_none() && lowest.is_none() && !patience_is_over {
@@ -225,14 +216,11 @@ impl Member {
                 "the cluster version changes"
             ),
         }
-        let set = ClusterVersionSet {
-            version: version.to_string(),
-        };
+        let set = ClusterVersionSet { version: version.to_string() };
         match self.propose(Request::ClusterVersionSet(set)).await {
-            Ok(_) => tracing::info!(
-                "cluster-version" = version.short(),
-                "cluster version is updated"
-            ),
+            Ok(_) => {
+                tracing::info!("cluster-version" = version.short(), "cluster version is updated")
+            }
             Err(error) => tracing::warn!(%error, "failed to update cluster version"),
         }
     }
@@ -285,10 +273,7 @@ pub async fn end_downgrades(member: Arc<Member>) {
         if !is_downgraded(target, &member.member_versions().await) {
             continue;
         }
-        tracing::info!(
-            "cluster-version" = target.to_string(),
-            "the cluster has been downgraded"
-        );
+        tracing::info!("cluster-version" = target.to_string(), "the cluster has been downgraded");
         if let Err(error) = member.cancel_downgrade().await {
             tracing::warn!(%error, "failed to cancel downgrade");
         }
@@ -316,35 +301,22 @@ mod tests {
             assert_eq!(parsed, Ok(wanted.to_owned()), "{text}");
         }
         for text in ["", "3", "nonsense", "3.6.0.1", "3.x", "v3.6.0", "3..0"] {
-            assert_eq!(
-                parse_target(text),
-                Err(EtcdError::WrongDowngradeVersionFormat),
-                "{text}"
-            );
+            assert_eq!(parse_target(text), Err(EtcdError::WrongDowngradeVersionFormat), "{text}");
         }
     }
 
     #[test]
     fn the_cluster_version_is_the_lowest_of_the_members() {
-        assert_eq!(
-            decide(None, version("3.7.3"), None),
-            Decision::Set(Version::new(3, 7))
-        );
+        assert_eq!(decide(None, version("3.7.3"), None), Decision::Set(Version::new(3, 7)));
         assert_eq!(decide(None, None, None), Decision::Set(Version::OLDEST));
         assert_eq!(
             decide(version("3.0.0"), version("3.7.3"), None),
             Decision::Set(Version::new(3, 7))
         );
         assert_eq!(decide(version("3.0.0"), None, None), Decision::Keep);
-        assert_eq!(
-            decide(version("3.7.0"), version("3.7.3"), None),
-            Decision::Keep
-        );
+        assert_eq!(decide(version("3.7.0"), version("3.7.3"), None), Decision::Keep);
         // It never falls without a downgrade.
-        assert_eq!(
-            decide(version("3.7.0"), version("3.6.9"), None),
-            Decision::Keep
-        );
+        assert_eq!(decide(version("3.7.0"), version("3.6.9"), None), Decision::Keep);
     }
 
     #[test]
@@ -354,14 +326,8 @@ mod tests {
             decide(version("3.7.0"), version("3.7.3"), target),
             Decision::Set(Version::new(3, 6))
         );
-        assert_eq!(
-            decide(version("3.6.0"), version("3.7.3"), target),
-            Decision::Keep
-        );
-        assert_eq!(
-            decide(version("3.8.0"), version("3.7.3"), target),
-            Decision::BadTarget
-        );
+        assert_eq!(decide(version("3.6.0"), version("3.7.3"), target), Decision::Keep);
+        assert_eq!(decide(version("3.8.0"), version("3.7.3"), target), Decision::BadTarget);
         // After its cancellation the cluster version rises again.
         assert_eq!(
             decide(version("3.6.0"), version("3.7.3"), None),

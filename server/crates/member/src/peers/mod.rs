@@ -82,9 +82,7 @@ impl Member {
             return Err(EtcdError::MemberNotFound.into());
         }
         let consensus = &self.replication.consensus;
-        let answer = consensus
-            .call_peer(member, call as u32, body, timeout)
-            .await;
+        let answer = consensus.call_peer(member, call as u32, body, timeout).await;
         let answer = answer.map_err(|error| RequestError::Unknown(error.to_string()))?;
         PeerAnswer::read(answer).map_err(|error| match error {
             LeaderCallError::NotLeader => EtcdError::NotLeader.into(),

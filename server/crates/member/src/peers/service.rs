@@ -44,12 +44,7 @@ impl PeerService {
     /// A service that reports to `events` and hands connections that are no peer's to `http`. To be made in
     /// the runtime that shall answer.
     pub fn new(events: mpsc::Sender<PeerEvent>, http: mpsc::Sender<BoxedStream>) -> Self {
-        Self {
-            member: OnceLock::new(),
-            runtime: Handle::current(),
-            events,
-            http,
-        }
+        Self { member: OnceLock::new(), runtime: Handle::current(), events, http }
     }
 
     /// Starts to answer for `member`.
@@ -81,9 +76,7 @@ async fn answer(
             Ok(Bytes::new())
         }
         PeerCall::ServerVersion => Ok(Bytes::from_static(version::ETCD_VERSION.as_bytes())),
-        PeerCall::Status => Ok(PeerAnswer::write(
-            member.status().map_err(LeaderCallError::from),
-        )),
+        PeerCall::Status => Ok(PeerAnswer::write(member.status().map_err(LeaderCallError::from))),
         PeerCall::Recent => {
             let seconds: [u8; 4] = body[..].try_into().map_err(|_| "a wrong length")?;
             let recent = member.recent_here(u32::from_be_bytes(seconds));
@@ -158,19 +151,16 @@ impl PeerHandler for PeerService {
                 | PeerCall::HashKv
                 | PeerCall::LeaseRenew
                 | PeerCall::LeaseTimeToLive
-                | PeerCall::ChangeMembership => runtime
-                    .spawn(answer)
-                    .await
-                    .map_err(|error| error.to_string())?,
+                | PeerCall::ChangeMembership => {
+                    runtime.spawn(answer).await.map_err(|error| error.to_string())?
+                }
             }
         })
     }
 
     fn foreign_connection(&self, first: Bytes, stream: metastore_consensus::BoxedStream) {
         // Full: more HTTP connections wait than the peer port needs; drop this one.
-        let _ = self
-            .http
-            .try_send(Box::new(PeekedStream::new(first, stream)));
+        let _ = self.http.try_send(Box::new(PeekedStream::new(first, stream)));
     }
 
     fn removed(&self) {

@@ -29,10 +29,7 @@ const PROTOCOLS: &[&str] = &["http/1.1"];
 pub fn address_of(url: &ListenUrl) -> PeerAddress {
     let encrypted = url.scheme.is_secure();
     match url.socket_path() {
-        Some(path) => PeerAddress::Unix {
-            path: PathBuf::from(path),
-            encrypted,
-        },
+        Some(path) => PeerAddress::Unix { path: PathBuf::from(path), encrypted },
         None => PeerAddress::Tcp {
             host: url.host.trim_matches(['[', ']']).to_owned(),
             port: url.port,
@@ -54,9 +51,7 @@ impl PeerDialer {
     /// # Errors
     /// Files that cannot be read or used.
     pub fn open(settings: &TlsSettings, server_name: Option<String>) -> Result<Self, TlsError> {
-        Ok(Self {
-            tls: Arc::new(ClientTls::open(settings)?.expecting(server_name)),
-        })
+        Ok(Self { tls: Arc::new(ClientTls::open(settings)?.expecting(server_name)) })
     }
 
     /// Connects. The caller bounds the time.
@@ -65,20 +60,14 @@ impl PeerDialer {
     /// When the address refuses the connection, or the handshake fails.
     pub async fn dial(&self, address: &PeerAddress) -> io::Result<BoxedStream> {
         match address {
-            PeerAddress::Tcp {
-                host,
-                port,
-                encrypted,
-            } => {
-                let stream = connect_tcp(host, *port)
-                    .await
-                    .map_err(|error| dial_error(address, &error))?;
+            PeerAddress::Tcp { host, port, encrypted } => {
+                let stream =
+                    connect_tcp(host, *port).await.map_err(|error| dial_error(address, &error))?;
                 self.encrypt(stream, host, *encrypted).await
             }
             PeerAddress::Unix { path, encrypted } => {
-                let stream = UnixStream::connect(path)
-                    .await
-                    .map_err(|error| dial_error(address, &error))?;
+                let stream =
+                    UnixStream::connect(path).await.map_err(|error| dial_error(address, &error))?;
                 self.encrypt(stream, "localhost", *encrypted).await
             }
         }
@@ -123,10 +112,7 @@ fn dial_error(address: &PeerAddress, error: &io::Error) -> io::Error {
         // The resolver's errors have no kind; they say what they are.
         _ => error.to_string(),
     };
-    io::Error::new(
-        error.kind(),
-        format!("dial {network} {address}: connect: {reason}"),
-    )
+    io::Error::new(error.kind(), format!("dial {network} {address}: connect: {reason}"))
 }
 
 /// The server's side of TLS between members; nothing when no certificate is given.
@@ -177,20 +163,14 @@ pub fn listeners(
 ) -> io::Result<Vec<Box<dyn Listener>>> {
     sockets
         .into_iter()
-        .map(
-            |PeerSocket {
-                 socket,
-                 tls,
-                 insecure,
-             }| {
-                Ok(Box::new(PeerListener {
-                    socket: socket.register(Callers::Members)?,
-                    tls,
-                    insecure,
-                    handler: Arc::clone(handler),
-                }) as Box<dyn Listener>)
-            },
-        )
+        .map(|PeerSocket { socket, tls, insecure }| {
+            Ok(Box::new(PeerListener {
+                socket: socket.register(Callers::Members)?,
+                tls,
+                insecure,
+                handler: Arc::clone(handler),
+            }) as Box<dyn Listener>)
+        })
         .collect()
 }
 

@@ -71,20 +71,12 @@ impl Member {
     fn new(kind: EngineKind) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let machine = open(kind, folder.path());
-        Self {
-            folder,
-            kind,
-            machine,
-        }
+        Self { folder, kind, machine }
     }
 
     /// The state machine as the next process finds it.
     fn restart(self) -> Self {
-        let Self {
-            folder,
-            kind,
-            machine,
-        } = self;
+        let Self { folder, kind, machine } = self;
         drop(Arc::into_inner(machine).expect("no other reference to the state machine"));
         // Its thread would have ended with the process.
         eventually("the replaced store is removed", || {
@@ -93,18 +85,11 @@ impl Member {
             store.flatten().filter(is_directory).count() <= 1
         });
         let machine = open(kind, folder.path());
-        Self {
-            folder,
-            kind,
-            machine,
-        }
+        Self { folder, kind, machine }
     }
 
     fn apply(&self, request: Request) {
-        let command = Command {
-            request: Some(request),
-            ..Command::default()
-        };
+        let command = Command { request: Some(request), ..Command::default() };
         self.apply_command(&command).unwrap();
     }
 
@@ -115,10 +100,7 @@ impl Member {
     fn apply_payload(&self, payload: EntryPayload) -> Result<(), StateMachineError> {
         let applied = self.machine.applied().position;
         let entry = CommittedEntry {
-            position: LogPosition {
-                term: 1,
-                index: applied.map_or(0, |last| last.index + 1),
-            },
+            position: LogPosition { term: 1, index: applied.map_or(0, |last| last.index + 1) },
             payload,
             responder: None,
         };
@@ -137,10 +119,7 @@ impl Member {
 
     fn compact(&self) -> i64 {
         let revision = self.machine.keyspace().reader().revision();
-        self.apply(Request::Compaction(CompactionRequest {
-            revision,
-            physical: false,
-        }));
+        self.apply(Request::Compaction(CompactionRequest { revision, physical: false }));
         revision
     }
 
@@ -152,9 +131,7 @@ impl Member {
             let file = file.unwrap();
             fs::copy(file.path(), incoming.join(file.file_name())).unwrap();
         }
-        self.machine
-            .install_snapshot(&incoming, sent.applied)
-            .unwrap();
+        self.machine.install_snapshot(&incoming, sent.applied).unwrap();
     }
 
     /// Whether followers get all that was applied here.
@@ -202,17 +179,13 @@ fn each_transaction_that_is_accepted_can_be_read_from_the_log() {
     let mut accepted = 0;
     for _ in 0..128 {
         request = TxnRequest {
-            success: vec![RequestOp {
-                request: Some(Operation::RequestTxn(request)),
-            }],
+            success: vec![RequestOp { request: Some(Operation::RequestTxn(request)) }],
             ..TxnRequest::default()
         };
         if validate::txn(&request, 128).is_ok() {
             accepted += 1;
-            let command = Command {
-                request: Some(Request::Txn(request.clone())),
-                ..Command::default()
-            };
+            let command =
+                Command { request: Some(Request::Txn(request.clone())), ..Command::default() };
             read_command(command.encode_to_vec().into()).unwrap();
         }
     }
@@ -222,15 +195,8 @@ fn each_transaction_that_is_accepted_can_be_read_from_the_log() {
 #[test]
 fn a_command_for_another_keyspace_stops_the_member() {
     let member = Member::new(EngineKind::Memory);
-    let put = PutRequest {
-        key: Bytes::from_static(b"key"),
-        ..PutRequest::default()
-    };
-    let command = Command {
-        keyspace: 7,
-        request: Some(Request::Put(put)),
-        ..Command::default()
-    };
+    let put = PutRequest { key: Bytes::from_static(b"key"), ..PutRequest::default() };
+    let command = Command { keyspace: 7, request: Some(Request::Put(put)), ..Command::default() };
     let refused = member.apply_command(&command).unwrap_err().to_string();
     assert!(refused.contains("keyspace 7"), "{refused}");
     assert_eq!(member.machine.keyspace().reader().revision(), 1);
@@ -250,9 +216,7 @@ fn commands() -> Vec<Vec<u8>> {
         range_end: Bytes::from_static(b"c"),
         prev_kv: true,
     };
-    let operation = |request| RequestOp {
-        request: Some(request),
-    };
+    let operation = |request| RequestOp { request: Some(request) };
     let member = MemberRecord {
         id: 1,
         name: "one".to_owned(),
@@ -288,37 +252,19 @@ fn commands() -> Vec<Vec<u8>> {
             ],
             failure: vec![operation(Operation::RequestDeleteRange(delete))],
         }),
-        Request::Compaction(CompactionRequest {
-            revision: 2,
-            physical: true,
-        }),
+        Request::Compaction(CompactionRequest { revision: 2, physical: true }),
         Request::LeaseCheckpoint(LeaseCheckpointRequest {
-            checkpoints: vec![LeaseCheckpoint {
-                id: 7,
-                remaining_ttl: 9,
-            }],
+            checkpoints: vec![LeaseCheckpoint { id: 7, remaining_ttl: 9 }],
         }),
-        Request::LeaseRevoke(LeaseRevokeCommand {
-            id: 7,
-            expired_in_term: 1,
-        }),
-        Request::Alarm(AlarmRequest {
-            action: 1,
-            member_id: 1,
-            alarm: 1,
-        }),
-        Request::Bootstrap(Bootstrap {
-            cluster_id: 1,
-            members: vec![member],
-        }),
+        Request::LeaseRevoke(LeaseRevokeCommand { id: 7, expired_in_term: 1 }),
+        Request::Alarm(AlarmRequest { action: 1, member_id: 1, alarm: 1 }),
+        Request::Bootstrap(Bootstrap { cluster_id: 1, members: vec![member] }),
         Request::MemberPublish(MemberPublish {
             id: 1,
             name: "one".to_owned(),
             client_urls: vec!["http://a:2".to_owned()],
         }),
-        Request::ClusterVersionSet(ClusterVersionSet {
-            version: "3.7.0".to_owned(),
-        }),
+        Request::ClusterVersionSet(ClusterVersionSet { version: "3.7.0".to_owned() }),
         Request::AuthUserAdd(UserAddCommand {
             name: "root".to_owned(),
             ..UserAddCommand::default()
@@ -336,10 +282,7 @@ fn commands() -> Vec<Vec<u8>> {
             simple_token_prefix: "abc".to_owned(),
         }),
         Request::Followed(Box::new(Followed {
-            events: vec![Event {
-                kv: Some((&pair).into()),
-                ..Event::default()
-            }],
+            events: vec![Event { kv: Some((&pair).into()), ..Event::default() }],
             ended_leases: vec![7],
             compact_revision: 2,
             ..Followed::default()
@@ -426,20 +369,11 @@ fn the_last_revision_of_a_followed_cluster_is_announced_when_it_can_be_read() {
         ..KeyValue::default()
     };
     let last_change = Followed {
-        events: vec![Event {
-            kv: Some((&pair).into()),
-            ..Event::default()
-        }],
+        events: vec![Event { kv: Some((&pair).into()), ..Event::default() }],
         ..Followed::default()
     };
-    let requests = [
-        Request::Followed(Box::new(last_change)),
-        step(Step::End, 2, 2),
-    ];
-    let commands = requests.map(|request| Command {
-        request: Some(request),
-        ..Command::default()
-    });
+    let requests = [Request::Followed(Box::new(last_change)), step(Step::End, 2, 2)];
+    let commands = requests.map(|request| Command { request: Some(request), ..Command::default() });
     let mut batch = state.begin(commands.iter()).unwrap();
     for (index, command) in (3..).zip(&commands) {
         batch.execute(command, 1, index, false).unwrap();
@@ -469,9 +403,7 @@ fn an_installed_snapshot_is_the_next_one_that_followers_get() {
             }
             second.install_from(&first);
             second.assert_snapshot_is_current();
-            eventually("the older snapshot is removed", || {
-                second.snapshot_count() == 1
-            });
+            eventually("the older snapshot is removed", || second.snapshot_count() == 1);
             let second = second.restart();
             second.assert_snapshot_is_current();
 
@@ -501,9 +433,7 @@ fn a_snapshot_that_is_built_while_a_newer_one_is_installed_does_not_win() {
         follower.machine.keep_newer(built.unwrap());
         drop(before);
         follower.assert_snapshot_is_current();
-        eventually("the older snapshot is removed", || {
-            follower.snapshot_count() == 1
-        });
+        eventually("the older snapshot is removed", || follower.snapshot_count() == 1);
 
         // A crash may leave both.
         let other = Member::new(kind);

@@ -36,9 +36,7 @@ pub(super) async fn check(certificate: &Certificate, address: IpAddr) -> Result<
         Ok(found) => {
             let fits = found.iter().any(|name| {
                 names.contains(&name.as_str())
-                    || wildcards
-                        .iter()
-                        .any(|wildcard| name.ends_with(&wildcard[1..]))
+                    || wildcards.iter().any(|wildcard| name.ends_with(&wildcard[1..]))
             });
             if fits {
                 return Ok(());
@@ -55,11 +53,7 @@ pub(super) async fn check(certificate: &Certificate, address: IpAddr) -> Result<
         }
     }
     let quoted: Vec<_> = dns_names.iter().map(|name| format!("{name:?}")).collect();
-    let problem = if problem.is_empty() {
-        String::new()
-    } else {
-        format!(" ({problem})")
-    };
+    let problem = if problem.is_empty() { String::new() } else { format!(" ({problem})") };
     Err(format!(
         "tls: \"{address}\" does not match any of DNSNames [{}]{problem}",
         quoted.join(" ")

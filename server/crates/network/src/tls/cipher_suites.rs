@@ -9,26 +9,11 @@ use super::TlsError;
 const KNOWN: &[(&str, SupportedCipherSuite)] = &[
     ("TLS_AES_128_GCM_SHA256", suites::TLS13_AES_128_GCM_SHA256),
     ("TLS_AES_256_GCM_SHA384", suites::TLS13_AES_256_GCM_SHA384),
-    (
-        "TLS_CHACHA20_POLY1305_SHA256",
-        suites::TLS13_CHACHA20_POLY1305_SHA256,
-    ),
-    (
-        "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256",
-        suites::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,
-    ),
-    (
-        "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384",
-        suites::TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384,
-    ),
-    (
-        "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
-        suites::TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,
-    ),
-    (
-        "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384",
-        suites::TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384,
-    ),
+    ("TLS_CHACHA20_POLY1305_SHA256", suites::TLS13_CHACHA20_POLY1305_SHA256),
+    ("TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256", suites::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256),
+    ("TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384", suites::TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384),
+    ("TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256", suites::TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256),
+    ("TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384", suites::TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384),
     (
         "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256",
         suites::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256,
@@ -42,10 +27,7 @@ const KNOWN: &[(&str, SupportedCipherSuite)] = &[
         "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305",
         suites::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256,
     ),
-    (
-        "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305",
-        suites::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256,
-    ),
+    ("TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305", suites::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256),
 ];
 
 /// Suites of Go that exist nowhere in this program: no forward secrecy, or CBC, 3DES and RC4.
@@ -114,10 +96,7 @@ mod tests {
     #[test]
     fn names_are_those_of_go() {
         let names = |names: &[&str]| names.iter().map(ToString::to_string).collect::<Vec<_>>();
-        assert_eq!(
-            check_names(&names(&["TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"])),
-            Ok(())
-        );
+        assert_eq!(check_names(&names(&["TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"])), Ok(()));
         assert_eq!(
             check_names(&names(&["a"])),
             Err("unexpected TLS cipher suite \"a\"".to_owned())
@@ -131,10 +110,7 @@ mod tests {
         let all = select(&[]).expect("all");
         let one = select(&["TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256".to_owned()]).expect("known");
         let old = |suites: &[SupportedCipherSuite]| {
-            suites
-                .iter()
-                .filter(|suite| suite.tls13().is_none())
-                .count()
+            suites.iter().filter(|suite| suite.tls13().is_none()).count()
         };
         assert_eq!(one.len() - old(&one), all.len() - old(&all));
         assert_eq!(old(&one), 1);

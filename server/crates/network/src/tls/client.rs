@@ -48,9 +48,7 @@ impl ClientTls {
                 (None, None) => (cert, key),
                 (cert, key) => {
                     let path = |path: &Option<std::path::PathBuf>| {
-                        path.as_ref()
-                            .map(|path| path.display().to_string())
-                            .unwrap_or_default()
+                        path.as_ref().map(|path| path.display().to_string()).unwrap_or_default()
                     };
                     return Err(TlsError(format!(
                         "ClientKeyFile and ClientCertFile must both be present or both absent: \
@@ -64,10 +62,7 @@ impl ClientTls {
         };
         // A resumed session would not check the certificate again.
         config.resumption = Resumption::disabled();
-        Ok(Self {
-            config: Arc::new(config),
-            server_name: None,
-        })
+        Ok(Self { config: Arc::new(config), server_name: None })
     }
 
     /// Expects this name in every certificate, whatever the URL says: etcd does so for members that
@@ -82,10 +77,8 @@ impl ClientTls {
     #[must_use]
     pub fn offering(mut self, protocols: &[&str]) -> Self {
         let mut config = ClientConfig::clone(&self.config);
-        config.alpn_protocols = protocols
-            .iter()
-            .map(|protocol| protocol.as_bytes().to_vec())
-            .collect();
+        config.alpn_protocols =
+            protocols.iter().map(|protocol| protocol.as_bytes().to_vec()).collect();
         self.config = Arc::new(config);
         self
     }

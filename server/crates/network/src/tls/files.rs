@@ -46,8 +46,7 @@ impl FileStamp {
             return true;
         };
         let changed = SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
-        now.duration_since(changed)
-            .is_ok_and(|age| age > SETTLED_AFTER)
+        now.duration_since(changed).is_ok_and(|age| age > SETTLED_AFTER)
     }
 }
 
@@ -83,12 +82,7 @@ impl<T: Send + Sync + 'static> WatchedFiles<T> {
         Ok(Self {
             paths,
             parse: Box::new(parse),
-            current: ArcSwap::from_pointee(Version {
-                stamps,
-                is_settled,
-                contents,
-                value,
-            }),
+            current: ArcSwap::from_pointee(Version { stamps, is_settled, contents, value }),
             reading: Mutex::new(()),
         })
     }
@@ -148,10 +142,7 @@ fn look(paths: &[PathBuf]) -> (Vec<FileStamp>, bool) {
 }
 
 fn read(paths: &[PathBuf]) -> Result<Vec<Vec<u8>>, String> {
-    paths
-        .iter()
-        .map(|path| std::fs::read(path).map_err(|error| open_error(path, &error)))
-        .collect()
+    paths.iter().map(|path| std::fs::read(path).map_err(|error| open_error(path, &error))).collect()
 }
 
 #[cfg(test)]
@@ -159,9 +150,7 @@ mod tests {
     use super::*;
 
     fn number(contents: &[Vec<u8>]) -> Result<u32, String> {
-        String::from_utf8_lossy(&contents[0])
-            .parse()
-            .map_err(|_| "no number".to_owned())
+        String::from_utf8_lossy(&contents[0]).parse().map_err(|_| "no number".to_owned())
     }
 
     #[test]

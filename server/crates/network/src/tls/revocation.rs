@@ -22,10 +22,7 @@ pub(super) struct Revocations {
 impl Revocations {
     /// A list that need not exist yet, as in etcd: without it all connections with a certificate are refused.
     pub(super) fn new(path: &Path) -> Self {
-        let revocations = Self {
-            path: path.to_owned(),
-            watched: ArcSwapOption::empty(),
-        };
+        let revocations = Self { path: path.to_owned(), watched: ArcSwapOption::empty() };
         if let Err(error) = revocations.serials() {
             tracing::warn!(
                 error,
@@ -56,9 +53,7 @@ impl Revocations {
             let serial = Certificate::read(certificate)?.serial;
             if serials.contains(&serial) {
                 let hexadecimal: String = serial.iter().map(|byte| format!("{byte:02x}")).collect();
-                return Err(format!(
-                    "transport: certificate serial {hexadecimal} revoked"
-                ));
+                return Err(format!("transport: certificate serial {hexadecimal} revoked"));
             }
         }
         Ok(())

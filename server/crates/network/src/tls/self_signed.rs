@@ -63,20 +63,13 @@ pub fn generate(
         return Ok(generated);
     }
     let failed = |error: &dyn std::fmt::Display| {
-        TlsError(format!(
-            "cannot generate a certificate in {}: {error}",
-            folder.display()
-        ))
+        TlsError(format!("cannot generate a certificate in {}: {error}", folder.display()))
     };
     let years = u32::try_from(years).map_err(|error| failed(&error))?;
     let not_after = SystemTime::now()
         .checked_add(YEAR.saturating_mul(years))
         .ok_or_else(|| failed(&"--self-signed-cert-validity is too large"))?;
-    tracing::warn!(
-        hosts = hosts.join(","),
-        years,
-        "automatically generate certificates"
-    );
+    tracing::warn!(hosts = hosts.join(","), years, "automatically generate certificates");
     let (certificate, key) = make(hosts, not_after).map_err(|error| failed(&error))?;
     std::fs::DirBuilder::new()
         .recursive(true)
@@ -101,9 +94,7 @@ fn is_current(cert_file: &Path) -> bool {
 fn make(hosts: &[String], not_after: SystemTime) -> Result<(String, String), rcgen::Error> {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
-    params
-        .distinguished_name
-        .push(DnType::OrganizationName, "etcd");
+    params.distinguished_name.push(DnType::OrganizationName, "etcd");
     params.not_before = SystemTime::now().into();
     params.not_after = not_after.into();
     params.is_ca = IsCa::Ca(rcgen::BasicConstraints::Unconstrained);

@@ -81,14 +81,11 @@ pub(super) fn provider(settings: &TlsSettings) -> Result<Arc<CryptoProvider>, Tl
 pub(super) fn versions(settings: &TlsSettings) -> Vec<&'static SupportedProtocolVersion> {
     let oldest = settings.min_version.unwrap_or(TlsVersion::Tls12);
     let newest = settings.max_version.unwrap_or(TlsVersion::Tls13);
-    [
-        (TlsVersion::Tls13, &rustls::version::TLS13),
-        (TlsVersion::Tls12, &rustls::version::TLS12),
-    ]
-    .into_iter()
-    .filter(|(version, _)| (oldest..=newest).contains(version))
-    .map(|(_, version)| version)
-    .collect()
+    [(TlsVersion::Tls13, &rustls::version::TLS13), (TlsVersion::Tls12, &rustls::version::TLS12)]
+        .into_iter()
+        .filter(|(version, _)| (oldest..=newest).contains(version))
+        .map(|(_, version)| version)
+        .collect()
 }
 
 /// The two files of a certificate.
@@ -97,9 +94,7 @@ pub(super) fn files(settings: &TlsSettings) -> Result<(&Path, &Path), TlsError> 
         (Some(cert), Some(key)) => Ok((cert, key)),
         (cert, key) => {
             let text = |path: &Option<std::path::PathBuf>| {
-                path.as_ref()
-                    .map(|path| path.display().to_string())
-                    .unwrap_or_default()
+                path.as_ref().map(|path| path.display().to_string()).unwrap_or_default()
             };
             Err(TlsError(format!(
                 "KeyFile and CertFile must both be present[key: {}, cert: {}]",
@@ -131,10 +126,8 @@ impl ServerTls {
             builder.with_client_cert_verifier(Arc::new(NoClientAuth))
         };
         let mut config = builder.with_cert_resolver(identity);
-        config.alpn_protocols = protocols
-            .iter()
-            .map(|protocol| protocol.as_bytes().to_vec())
-            .collect();
+        config.alpn_protocols =
+            protocols.iter().map(|protocol| protocol.as_bytes().to_vec()).collect();
         if demands {
             // A resumed session would not check the certificate again.
             config.session_storage = Arc::new(NoServerSessionStorage {});
@@ -186,14 +179,8 @@ impl ServerTls {
             }
         };
         let (_, connection) = stream.get_ref();
-        let Some(chain) = connection
-            .peer_certificates()
-            .filter(|chain| !chain.is_empty())
-        else {
-            return Some(AcceptedConnection {
-                stream,
-                common_name: None,
-            });
+        let Some(chain) = connection.peer_certificates().filter(|chain| !chain.is_empty()) else {
+            return Some(AcceptedConnection { stream, common_name: None });
         };
         let certificate = match Certificate::read(&chain[0]) {
             Ok(certificate) => certificate,
@@ -214,10 +201,7 @@ impl ServerTls {
             self.refuse(remote, &problem, Some(&certificate), &server_name, false);
             return None;
         }
-        Some(AcceptedConnection {
-            stream,
-            common_name: Some(certificate.common_name),
-        })
+        Some(AcceptedConnection { stream, common_name: Some(certificate.common_name) })
     }
 
     fn refuse(
@@ -230,23 +214,15 @@ impl ServerTls {
     ) {
         use metastore_telemetry::log;
         // Logged at a low level, as in etcd: probes of load balancers disconnect all day.
-        let level = if is_end {
-            log::Level::Debug
-        } else {
-            log::Level::Warn
-        };
+        let level = if is_end { log::Level::Debug } else { log::Level::Warn };
         let message = match self.endpoint {
             Endpoint::Client => "rejected connection on client endpoint",
             Endpoint::Peer => "rejected connection on peer endpoint",
         };
-        let mut fields = vec![
-            ("remote-addr", remote.text.as_str().into()),
-            ("server-name", server_name.into()),
-        ];
+        let mut fields =
+            vec![("remote-addr", remote.text.as_str().into()), ("server-name", server_name.into())];
         if let Some(certificate) = certificate {
-            let addresses = certificate
-                .ip_addresses()
-                .map(|address| address.to_string());
+            let addresses = certificate.ip_addresses().map(|address| address.to_string());
             let names = certificate.dns_names().map(str::to_owned);
             fields.push(("subject", certificate.subject.as_str().into()));
             fields.push(("ip-addresses", addresses.collect::<Vec<_>>().into()));
@@ -270,10 +246,7 @@ impl Remote {
     pub fn tcp(address: SocketAddr) -> Self {
         // On a socket for both families IPv4 looks like IPv6.
         let address = SocketAddr::new(address.ip().to_canonical(), address.port());
-        Self {
-            address: Some(address),
-            text: address.to_string(),
-        }
+        Self { address: Some(address), text: address.to_string() }
     }
 
     /// The address; a Unix socket has none.
@@ -285,10 +258,7 @@ impl Remote {
     /// The other end of a Unix socket, which has no name.
     #[must_use]
     pub fn unix() -> Self {
-        Self {
-            address: None,
-            text: "@".to_owned(),
-        }
+        Self { address: None, text: "@".to_owned() }
     }
 }
 

@@ -22,9 +22,7 @@ impl TlsVersion {
             "" => Ok(None),
             "TLS1.2" => Ok(Some(Self::Tls12)),
             "TLS1.3" => Ok(Some(Self::Tls13)),
-            _ => Err(format!(
-                "unexpected TLS version {text:?} (must be one of: TLS1.2, TLS1.3)"
-            )),
+            _ => Err(format!("unexpected TLS version {text:?} (must be one of: TLS1.2, TLS1.3)")),
         }
     }
 }
@@ -102,9 +100,7 @@ impl TlsSettings {
 impl fmt::Display for TlsSettings {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let text = |path: &Option<PathBuf>| {
-            path.as_ref()
-                .map(|path| path.display().to_string())
-                .unwrap_or_default()
+            path.as_ref().map(|path| path.display().to_string()).unwrap_or_default()
         };
         write!(
             formatter,

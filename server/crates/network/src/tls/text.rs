@@ -27,10 +27,7 @@ pub fn handshake_error(error: &io::Error) -> String {
         io::ErrorKind::BrokenPipe => return "write: broken pipe".to_owned(),
         _ => {}
     }
-    match error
-        .get_ref()
-        .and_then(|inner| inner.downcast_ref::<Error>())
-    {
+    match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
         Some(error) => tls_error(error),
         None => error.to_string(),
     }

@@ -78,24 +78,19 @@ impl Trust {
             Source::None
         } else if let Some(path) = &settings.trusted_ca_file {
             Source::File(
-                WatchedFiles::open(vec![path.clone()], |contents| {
-                    Authorities::read(&contents[0])
-                })
-                .map_err(|error| {
-                    if error.starts_with("open ") {
-                        error
-                    } else {
-                        format!("{}: {error}", path.display())
-                    }
-                })?,
+                WatchedFiles::open(vec![path.clone()], |contents| Authorities::read(&contents[0]))
+                    .map_err(|error| {
+                        if error.starts_with("open ") {
+                            error
+                        } else {
+                            format!("{}: {error}", path.display())
+                        }
+                    })?,
             )
         } else {
             Source::System(LazyLock::new(Authorities::of_system))
         };
-        Ok(Self {
-            authorities,
-            allowed,
-        })
+        Ok(Self { authorities, allowed })
     }
 
     /// Checks the certificate of a server.
@@ -135,10 +130,7 @@ impl Trust {
 
 impl Allowed {
     fn new(settings: &TlsSettings) -> Result<Self, TlsError> {
-        match (
-            settings.allowed_common_names.as_slice(),
-            settings.allowed_hostnames.as_slice(),
-        ) {
+        match (settings.allowed_common_names.as_slice(), settings.allowed_hostnames.as_slice()) {
             ([], []) => Ok(Self::All),
             (names, []) => Ok(Self::CommonNames(names.to_vec())),
             ([], names) => Ok(Self::HostNames(names.to_vec())),
@@ -195,9 +187,8 @@ impl ClientCertVerifier for Trust {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let certificate = self
-            .verify(shown, intermediates, Usage::Client, now)
-            .map_err(|error| {
+        let certificate =
+            self.verify(shown, intermediates, Usage::Client, now).map_err(|error| {
                 let alert = match &error {
                     Refusal::Expired(_) => CertificateError::Expired,
                     Refusal::UnknownAuthority(_) => CertificateError::UnknownIssuer,

@@ -14,10 +14,7 @@ use metastore_raft_log::{
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-pub const IDENTITY: LogIdentity = LogIdentity {
-    cluster_id: 0xc1,
-    member_id: 0xa2,
-};
+pub const IDENTITY: LogIdentity = LogIdentity { cluster_id: 0xc1, member_id: 0xa2 };
 
 pub fn log_directory() -> &'static Path {
     Path::new("/member/log")
@@ -76,10 +73,7 @@ impl Model {
                 self.last = *last_kept;
             }
             Change::Purge(up_to) => {
-                if self
-                    .purged
-                    .is_some_and(|purged| purged.index >= up_to.index)
-                {
+                if self.purged.is_some_and(|purged| purged.index >= up_to.index) {
                     return;
                 }
                 self.purged = Some(*up_to);
@@ -117,10 +111,7 @@ impl Model {
             purged: state.purged,
             last: state.last,
             vote: state.vote,
-            entries: entries
-                .into_iter()
-                .map(|entry| (entry.index, entry))
-                .collect(),
+            entries: entries.into_iter().map(|entry| (entry.index, entry)).collect(),
         }
     }
 
@@ -136,10 +127,7 @@ impl Model {
         } else if from < first {
             assert!(matches!(result, Err(LogError::Purged { .. })), "{result:?}");
         } else if from >= self.next() {
-            assert!(
-                matches!(result, Err(LogError::Missing { .. })),
-                "{result:?}"
-            );
+            assert!(matches!(result, Err(LogError::Missing { .. })), "{result:?}");
         } else {
             let mut expected = Vec::new();
             let mut bytes = 0;
@@ -190,10 +178,7 @@ impl Driver {
         Box::new(move |result: io::Result<()>| {
             if result.is_ok() {
                 let before = acknowledged.fetch_max(count, Ordering::Relaxed);
-                assert!(
-                    before <= count,
-                    "completions in another order than requests"
-                );
+                assert!(before <= count, "completions in another order than requests");
             }
         })
     }
@@ -224,11 +209,7 @@ impl Driver {
             .map(|index| {
                 let mut payload = vec![0; random.random_range(0..=largest)];
                 random.fill(&mut payload[..]);
-                LogEntry {
-                    index,
-                    term: self.term,
-                    payload: payload.into(),
-                }
+                LogEntry { index, term: self.term, payload: payload.into() }
             })
             .collect();
         for entry in &entries {

@@ -17,11 +17,7 @@ pub const INLINE_BYTES: usize = 32;
 
 /// Memory so small that a few thousand rows are flushed and compacted without being asked.
 pub fn small_options() -> RocksDbOptions {
-    RocksDbOptions {
-        memory_bytes: 0,
-        inline_bytes: INLINE_BYTES,
-        ..RocksDbOptions::default()
-    }
+    RocksDbOptions { memory_bytes: 0, inline_bytes: INLINE_BYTES, ..RocksDbOptions::default() }
 }
 
 pub fn open(directory: &Path) -> RocksDbEngine {
@@ -39,8 +35,7 @@ pub struct Model {
 impl Model {
     pub fn apply(&mut self, batch: &WriteBatch) {
         for (revision, tombstone, record) in &batch.put_revisions {
-            self.revisions
-                .insert(*revision, (*tombstone, record.clone()));
+            self.revisions.insert(*revision, (*tombstone, record.clone()));
         }
         for (revision, _) in &batch.delete_revisions {
             self.revisions.remove(revision);
@@ -68,11 +63,7 @@ impl Model {
             "latest"
         );
         let (from, to) = (Revision::NONE, Revision::new(i64::MAX, i64::MAX));
-        assert_eq!(
-            scan_revisions(engine, from, to),
-            self.scan_revisions(from, to),
-            "revisions"
-        );
+        assert_eq!(scan_revisions(engine, from, to), self.scan_revisions(from, to), "revisions");
         for table in Table::ALL {
             assert_eq!(
                 scan_rows(engine, table, b"", b""),
@@ -125,9 +116,7 @@ impl Model {
 }
 
 fn kept(mut row: LatestRow) -> LatestRow {
-    row.key_value = row
-        .key_value
-        .filter(|key_value| key_value.0.len() <= INLINE_BYTES);
+    row.key_value = row.key_value.filter(|key_value| key_value.0.len() <= INLINE_BYTES);
     row
 }
 
@@ -181,11 +170,7 @@ pub fn scan_rows(
 }
 
 pub fn break_at(end: bool) -> ControlFlow<()> {
-    if end {
-        ControlFlow::Break(())
-    } else {
-        ControlFlow::Continue(())
-    }
+    if end { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
 }
 
 pub fn latest_row(revision: Revision, value: &[u8]) -> LatestRow {
@@ -201,10 +186,7 @@ pub fn latest_row(revision: Revision, value: &[u8]) -> LatestRow {
 }
 
 pub fn record(previous: Revision, value: &[u8]) -> RevisionRecord {
-    RevisionRecord {
-        previous,
-        key_value: EncodedKeyValue(Bytes::copy_from_slice(value)),
-    }
+    RevisionRecord { previous, key_value: EncodedKeyValue(Bytes::copy_from_slice(value)) }
 }
 
 /// The row of each table that holds the number of the last batch.
@@ -222,9 +204,7 @@ pub fn numbered_batch(number: i64) -> WriteBatch {
         let key = Bytes::from(format!("key-{}", spread % 200));
         let value = vec![b'v'; (spread % 700) as usize];
         let tombstone = spread.is_multiple_of(7);
-        batch
-            .put_revisions
-            .push((revision, tombstone, record(Revision::NONE, &value)));
+        batch.put_revisions.push((revision, tombstone, record(Revision::NONE, &value)));
         let row = (!spread.is_multiple_of(11)).then(|| latest_row(revision, &value));
         batch.latest.push((key, row));
     }
@@ -244,9 +224,7 @@ pub fn numbered_batch(number: i64) -> WriteBatch {
 pub fn counter(engine: &dyn Engine) -> i64 {
     let counters = Table::ALL.map(|table| {
         let row = engine.get_row(table, COUNTER).expect("the row reads");
-        row.map_or(0, |row| {
-            i64::from_be_bytes(row.as_ref().try_into().expect("eight bytes"))
-        })
+        row.map_or(0, |row| i64::from_be_bytes(row.as_ref().try_into().expect("eight bytes")))
     });
     assert!(
         counters.iter().all(|counter| *counter == counters[0]),

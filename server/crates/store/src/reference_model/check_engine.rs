@@ -46,13 +46,8 @@ pub fn check_engine(engine: SharedEngine, seed: u64, shape: Shape, steps: usize)
         ..StoreOptions::default()
     };
     let (applier, reader) = open(engine.clone(), options.clone()).expect("the engine is empty");
-    let mut run = Run {
-        random,
-        model: ReferenceModel::new(),
-        applier,
-        reader,
-        wants_previous: false,
-    };
+    let mut run =
+        Run { random, model: ReferenceModel::new(), applier, reader, wants_previous: false };
     for _ in 0..steps {
         run.step();
         if run.random.one_in(60) {
@@ -77,25 +72,15 @@ pub fn check_read_before_publication(engine: SharedEngine) {
     let published = reader.revision();
 
     execute(&mut applier, delete("k"));
-    let compaction = CompactionRequest {
-        revision: applier.revision(),
-        physical: false,
-    };
+    let compaction = CompactionRequest { revision: applier.revision(), physical: false };
     execute(&mut applier, Request::Compaction(compaction));
     execute(&mut applier, put("k", "new"));
     let changes = applier.write().expect("the engine works");
     for revision in [0, published] {
-        let request = RangeRequest {
-            key: "k".into(),
-            revision,
-            ..RangeRequest::default()
-        };
+        let request = RangeRequest { key: "k".into(), revision, ..RangeRequest::default() };
         let response = reader.range(&request).expect("nothing is compacted yet");
-        let values: Vec<Bytes> = response
-            .kvs
-            .iter()
-            .map(|pair| pair.decode().expect("a stored pair").value)
-            .collect();
+        let values: Vec<Bytes> =
+            response.kvs.iter().map(|pair| pair.decode().expect("a stored pair").value).collect();
         assert_eq!(values, ["old"], "read at revision {revision}");
     }
     applier.publish(changes).expect("the engine works");
@@ -141,14 +126,8 @@ pub fn check_wrong_key_counts(engine: SharedEngine) {
         // Deletions find numbers that are too small, growing blocks those that are too large.
         for number in 0..KEYS / 2 {
             execute(&mut applier, delete(key(number)));
-            execute(
-                &mut applier,
-                put(format!("{}-{live}", key(number)), "value"),
-            );
-            execute(
-                &mut applier,
-                put(format!("{}-{live}+", key(number)), "value"),
-            );
+            execute(&mut applier, put(format!("{}-{live}", key(number)), "value"));
+            execute(&mut applier, put(format!("{}-{live}+", key(number)), "value"));
             live += 1;
             if number % 100 == 0 {
                 counted_anew |= applier.commit().expect("the engine works").counted_anew;
@@ -202,10 +181,8 @@ pub fn check_old_reads(engine: SharedEngine, seed: u64) {
                 applier.commit().expect("the engine works");
             }
         }
-        let compaction = CompactionRequest {
-            revision: applier.revision() - 3000 / round,
-            physical: false,
-        };
+        let compaction =
+            CompactionRequest { revision: applier.revision() - 3000 / round, physical: false };
         if compaction.revision > 0 {
             execute(&mut applier, Request::Compaction(compaction));
         }
@@ -213,11 +190,7 @@ pub fn check_old_reads(engine: SharedEngine, seed: u64) {
         while reader.collect_garbage_step(300).expect("it works") {}
         check_history_index(&*engine);
         for revision in reader.compact_revision().max(1)..=reader.revision() {
-            let request = RangeRequest {
-                key: "k".into(),
-                revision,
-                ..RangeRequest::default()
-            };
+            let request = RangeRequest { key: "k".into(), revision, ..RangeRequest::default() };
             let response = reader.range(&request).expect("it is readable");
             let found = response
                 .kvs
@@ -245,27 +218,17 @@ fn check_history_index(engine: &dyn Engine) {
 }
 
 fn execute(applier: &mut Applier, request: Request) {
-    let command = Command {
-        request: Some(request),
-        ..Command::default()
-    };
+    let command = Command { request: Some(request), ..Command::default() };
     let result = applier.execute(&command, 1).expect("the engine works");
     result.expect("the command is possible");
 }
 
 fn put(key: impl Into<Bytes>, value: &'static str) -> Request {
-    Request::Put(PutRequest {
-        key: key.into(),
-        value: value.into(),
-        ..PutRequest::default()
-    })
+    Request::Put(PutRequest { key: key.into(), value: value.into(), ..PutRequest::default() })
 }
 
 fn delete(key: impl Into<Bytes>) -> Request {
-    Request::DeleteRange(DeleteRangeRequest {
-        key: key.into(),
-        ..DeleteRangeRequest::default()
-    })
+    Request::DeleteRange(DeleteRangeRequest { key: key.into(), ..DeleteRangeRequest::default() })
 }
 
 /// Says how to repeat a run that fails.
@@ -307,9 +270,7 @@ impl Run {
         }
         if self.random.one_in(3) {
             let records = 1 + self.random.below(20) as usize;
-            self.reader
-                .collect_garbage_step(records)
-                .expect("the engine works");
+            self.reader.collect_garbage_step(records).expect("the engine works");
         }
     }
 
@@ -318,20 +279,14 @@ impl Run {
         let before = self.model.revision();
         let published = self.model.clone();
         let count = 1 + self.random.below(BATCH_COMMANDS_MAX);
-        let commands: Vec<Command> = (0..count)
-            .map(|_| self.random.command(self.model.revision()))
-            .collect();
+        let commands: Vec<Command> =
+            (0..count).map(|_| self.random.command(self.model.revision())).collect();
         if self.random.one_in(2) {
-            self.applier
-                .prefetch(commands.iter())
-                .expect("the engine works");
+            self.applier.prefetch(commands.iter()).expect("the engine works");
         }
         for command in &commands {
             let expected = self.model.execute(command, TERM);
-            let result = self
-                .applier
-                .execute(command, TERM)
-                .expect("the engine works");
+            let result = self.applier.execute(command, TERM).expect("the engine works");
             assert_eq!(result, expected, "{command:?}");
             assert_eq!(self.applier.revision(), self.model.revision());
             // Readers see nothing yet.
@@ -352,10 +307,7 @@ impl Run {
         self.model = after;
         let committed = self.applier.publish(changes).expect("the engine works");
         assert_eq!(self.reader.revision(), self.model.revision());
-        assert_eq!(
-            self.reader.compact_revision(),
-            self.model.compact_revision()
-        );
+        assert_eq!(self.reader.compact_revision(), self.model.compact_revision());
         self.check_committed(before, &committed);
     }
 
@@ -455,11 +407,7 @@ impl Run {
                 })
                 .collect()
         };
-        request = TxnRequest {
-            success: ranges(),
-            failure: ranges(),
-            ..request
-        };
+        request = TxnRequest { success: ranges(), failure: ranges(), ..request };
         let expected = self.model.read_only_txn(&request);
         let response = etcd_error(self.reader.read_only_txn(&request));
         assert_eq!(response, expected, "{request:?}");
@@ -469,11 +417,7 @@ impl Run {
         let revision = self.random.some_revision(self.model.revision());
         let expected = self.model.hash_kv(revision);
         let answer = etcd_error(self.reader.hash_kv(revision));
-        assert_eq!(
-            answer.map(|answer| answer.hash),
-            expected,
-            "HashKV({revision})"
-        );
+        assert_eq!(answer.map(|answer| answer.hash), expected, "HashKV({revision})");
         if let Ok(answer) = answer {
             assert_eq!(answer.revision, self.model.revision());
             assert_eq!(answer.compact_revision, self.model.compact_revision());
@@ -486,9 +430,7 @@ impl Run {
         let with_previous = self.random.one_in(2);
         let max_bytes = self.random.below(200) as usize;
         let everything = |_: &[u8]| true;
-        let scan = self
-            .reader
-            .events(from, i64::MAX, max_bytes, &everything, with_previous);
+        let scan = self.reader.events(from, i64::MAX, max_bytes, &everything, with_previous);
         if from.max(0) < self.model.compact_revision() {
             assert!(etcd_error(scan).is_err());
             return;
@@ -526,15 +468,8 @@ impl Run {
     /// After all garbage is collected the engine holds exactly the model's records, and `latest`
     /// no tombstone below the compact revision.
     fn check_collected(&mut self) {
-        while self
-            .reader
-            .collect_garbage_step(7)
-            .expect("the engine works")
-        {}
-        assert_eq!(
-            self.reader.finished_compact_revision(),
-            self.model.compact_revision()
-        );
+        while self.reader.collect_garbage_step(7).expect("the engine works") {}
+        assert_eq!(self.reader.finished_compact_revision(), self.model.compact_revision());
         let mut kept = Vec::new();
         let leases = self.reader.leases().expect("the engine works").len() as u64;
         let mut logical_bytes = leases * crate::lease_rows::LEASE_BYTES as u64;
@@ -547,11 +482,8 @@ impl Run {
                 ControlFlow::Continue(())
             })
             .expect("the engine works");
-        let expected: Vec<_> = self
-            .model
-            .records_from(0)
-            .map(|record| (record.revision, record.tombstone))
-            .collect();
+        let expected: Vec<_> =
+            self.model.records_from(0).map(|record| (record.revision, record.tombstone)).collect();
         assert_eq!(kept, expected);
         check_history_index(&*engine);
         assert_eq!(self.reader.logical_bytes(), logical_bytes);

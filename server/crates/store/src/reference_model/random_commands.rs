@@ -68,10 +68,7 @@ impl RandomCommands {
                 break request;
             }
         };
-        Command {
-            request: Some(request),
-            ..Command::default()
-        }
+        Command { request: Some(request), ..Command::default() }
     }
 
     fn request(&mut self, revision: i64) -> Request {
@@ -119,10 +116,7 @@ impl RandomCommands {
                 })),
             })
             .collect();
-        TxnRequest {
-            success,
-            ..TxnRequest::default()
-        }
+        TxnRequest { success, ..TxnRequest::default() }
     }
 
     fn put(&mut self) -> PutRequest {
@@ -149,19 +143,13 @@ impl RandomCommands {
         if range_end[..] == *b"\0" && !self.one_in(6) {
             range_end = Bytes::new();
         }
-        DeleteRangeRequest {
-            key,
-            range_end,
-            prev_kv: self.one_in(2),
-        }
+        DeleteRangeRequest { key, range_end, prev_kv: self.one_in(2) }
     }
 
     fn txn(&mut self, revision: i64, depth: u64) -> TxnRequest {
         let ops = |random: &mut Self| {
             let count = random.below(5);
-            (0..count)
-                .map(|_| random.op(revision, depth))
-                .collect::<Vec<_>>()
+            (0..count).map(|_| random.op(revision, depth)).collect::<Vec<_>>()
         };
         let compares = self.below(3);
         TxnRequest {
@@ -178,9 +166,7 @@ impl RandomCommands {
             7 if depth > 0 => OpRequest::RequestTxn(self.txn(revision, depth - 1)),
             _ => OpRequest::RequestDeleteRange(self.delete()),
         };
-        RequestOp {
-            request: Some(request),
-        }
+        RequestOp { request: Some(request) }
     }
 
     fn compare(&mut self, revision: i64) -> Compare {
@@ -210,11 +196,7 @@ impl RandomCommands {
     /// A Range with any options, around the current revision.
     pub fn range_request(&mut self, revision: i64) -> RangeRequest {
         let (key, range_end) = self.range();
-        let mut request = RangeRequest {
-            key,
-            range_end,
-            ..RangeRequest::default()
-        };
+        let mut request = RangeRequest { key, range_end, ..RangeRequest::default() };
         if self.one_in(2) {
             request.limit = match self.shape {
                 Shape::Narrow => self.below(8) as i64 - 1,
@@ -285,9 +267,7 @@ impl RandomCommands {
             }
             Shape::Narrow => {
                 let length = 1 + self.below(3);
-                (0..length)
-                    .map(|_| self.choose(&[0u8, b'a', b'b', b'c', 0xff]))
-                    .collect()
+                (0..length).map(|_| self.choose(&[0u8, b'a', b'b', b'c', 0xff])).collect()
             }
         }
     }

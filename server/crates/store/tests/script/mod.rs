@@ -40,19 +40,11 @@ pub fn check(script: &str) {
     let engine = Arc::new(MemoryEngine::new());
     let (applier, reader) = open(engine, StoreOptions::default()).expect("it is empty");
     let mut store = Store { applier, reader };
-    for line in script
-        .lines()
-        .map(str::trim)
-        .filter(|line| !line.is_empty())
-    {
+    for line in script.lines().map(str::trim).filter(|line| !line.is_empty()) {
         let (statement, expected) = line.split_once("->").unwrap_or((line, ""));
         let answer = store.run(statement.trim());
         if !expected.is_empty() {
-            assert_eq!(
-                answer,
-                expected.trim(),
-                "{statement}\nof the script{script}"
-            );
+            assert_eq!(answer, expected.trim(), "{statement}\nof the script{script}");
         }
     }
 }
@@ -82,23 +74,16 @@ impl Store {
             "put" => Request::Put(put(&words)),
             "del" => Request::DeleteRange(delete(&words)),
             "txn" => Request::Txn(txn(statement)),
-            "compact" => Request::Compaction(CompactionRequest {
-                revision: number(1),
-                physical: false,
-            }),
-            "grant" => Request::LeaseGrant(LeaseGrantRequest {
-                id: number(1),
-                ttl: number(2),
-            }),
+            "compact" => {
+                Request::Compaction(CompactionRequest { revision: number(1), physical: false })
+            }
+            "grant" => Request::LeaseGrant(LeaseGrantRequest { id: number(1), ttl: number(2) }),
             "revoke" => Request::LeaseRevoke(LeaseRevokeCommand {
                 id: number(1),
                 expired_in_term: words.get(2).map_or(0, |term| term.parse().expect("a term")),
             }),
             "checkpoint" => Request::LeaseCheckpoint(LeaseCheckpointRequest {
-                checkpoints: vec![LeaseCheckpoint {
-                    id: number(1),
-                    remaining_ttl: number(2),
-                }],
+                checkpoints: vec![LeaseCheckpoint { id: number(1), remaining_ttl: number(2) }],
             }),
             "get" => return show_read(self.reader.range(&get(&words)), |r| show_range(&r, &words)),
             "read" => {
@@ -110,14 +95,11 @@ impl Store {
                 let keys = self.reader.lease_keys(number(1)).expect("the engine works");
                 let keys: Vec<String> = keys.iter().map(|key| text(key)).collect();
                 return match lease {
-                    Some(lease) => format!(
-                        "{}/{} {}",
-                        lease.remaining_ttl,
-                        lease.granted_ttl,
-                        keys.join(" ")
-                    )
-                    .trim()
-                    .to_string(),
+                    Some(lease) => {
+                        format!("{}/{} {}", lease.remaining_ttl, lease.granted_ttl, keys.join(" "))
+                            .trim()
+                            .to_string()
+                    }
                     None => format!("none {}", keys.join(" ")).trim().to_string(),
                 };
             }
@@ -129,10 +111,8 @@ impl Store {
             "names" => {
                 let word = |index: usize| words.get(index).copied().unwrap_or_default().as_bytes();
                 let wanted = word(2).split(|byte| *byte == b'+');
-                let wanted: Vec<_> = wanted
-                    .filter(|word| !word.is_empty())
-                    .map(<[u8]>::to_vec)
-                    .collect();
+                let wanted: Vec<_> =
+                    wanted.filter(|word| !word.is_empty()).map(<[u8]>::to_vec).collect();
                 let found = self.reader.names(word(1), &wanted, word(3), 2);
                 let found = found.expect("the engine works");
                 let names = found.names.iter();
@@ -145,11 +125,7 @@ impl Store {
                 return revision.map_or("none".to_owned(), |revision| format!("@{revision}"));
             }
             "gc" => {
-                while self
-                    .reader
-                    .collect_garbage_step(2)
-                    .expect("the engine works")
-                {}
+                while self.reader.collect_garbage_step(2).expect("the engine works") {}
                 self.applier.commit().expect("the engine works");
                 return String::new();
             }
@@ -168,15 +144,9 @@ impl Store {
         if let Err(error) = checked {
             return format!("{error:?}");
         }
-        let command = Command {
-            request: Some(request),
-            ..Command::default()
-        };
+        let command = Command { request: Some(request), ..Command::default() };
         let before = self.applier.revision();
-        let result = self
-            .applier
-            .execute(&command, TERM)
-            .expect("the engine works");
+        let result = self.applier.execute(&command, TERM).expect("the engine works");
         if result.is_err() {
             assert_eq!(self.applier.revision(), before, "a failure leaves no trace");
         }
@@ -202,12 +172,7 @@ fn show_result(result: Result<CommandResponse, EtcdError>) -> String {
         Ok(CommandResponse::Txn(response)) => show_txn(&response),
         Ok(CommandResponse::Compaction(response)) => show_header(response.header),
         Ok(CommandResponse::LeaseGrant(response)) => {
-            format!(
-                "{} {} {}",
-                show_header(response.header),
-                response.id,
-                response.ttl
-            )
+            format!("{} {} {}", show_header(response.header), response.id, response.ttl)
         }
         Ok(CommandResponse::LeaseRevoke(response)) => show_header(response.header),
         Ok(CommandResponse::LeaseCheckpoint(response)) => show_header(response.header),
@@ -227,11 +192,7 @@ fn show_put(response: &PutResponse) -> String {
 fn show_delete(response: &DeleteRangeResponse) -> String {
     let pairs = response.prev_kvs.iter().map(|pair| show_pair(pair, false));
     let pairs: String = pairs.map(|pair| format!(" prev {pair}")).collect();
-    format!(
-        "{} del {}{pairs}",
-        show_header(response.header),
-        response.deleted
-    )
+    format!("{} del {}{pairs}", show_header(response.header), response.deleted)
 }
 
 fn show_range(response: &RangeResponse, words: &[&str]) -> String {
@@ -239,11 +200,7 @@ fn show_range(response: &RangeResponse, words: &[&str]) -> String {
     let pairs = response.kvs.iter().map(|pair| show_pair(pair, full) + " ");
     let pairs: String = pairs.collect();
     let more = if response.more { " more" } else { "" };
-    format!(
-        "{} {pairs}/{}{more}",
-        show_header(response.header),
-        response.count
-    )
+    format!("{} {pairs}/{}{more}", show_header(response.header), response.count)
 }
 
 fn show_txn(response: &TxnResponse) -> String {
@@ -282,10 +239,7 @@ fn bytes(word: &str) -> bytes::Bytes {
 
 fn option<'a>(words: &[&'a str], name: &str) -> Option<&'a str> {
     let found = words.iter().filter_map(|word| word.split_once('='));
-    found
-        .filter(|(key, _)| *key == name)
-        .map(|(_, value)| value)
-        .next()
+    found.filter(|(key, _)| *key == name).map(|(_, value)| value).next()
 }
 
 fn number(words: &[&str], name: &str) -> i64 {
@@ -293,9 +247,7 @@ fn number(words: &[&str], name: &str) -> i64 {
 }
 
 fn put(words: &[&str]) -> PutRequest {
-    let value = words
-        .get(2)
-        .filter(|word| !word.contains('=') && !word.starts_with("ignore"));
+    let value = words.get(2).filter(|word| !word.contains('=') && !word.starts_with("ignore"));
     PutRequest {
         key: bytes(words[1]),
         value: value.map_or_else(bytes::Bytes::new, |value| bytes(value)),
@@ -380,11 +332,7 @@ fn ops(mut list: &str) -> Vec<RequestOp> {
     while !list.trim().is_empty() {
         let (op, rest) = split_outside(list, ',');
         list = rest;
-        let op = op
-            .trim()
-            .trim_start_matches('{')
-            .trim_end_matches('}')
-            .trim();
+        let op = op.trim().trim_start_matches('{').trim_end_matches('}').trim();
         let words: Vec<&str> = op.split_whitespace().collect();
         found.push(RequestOp {
             request: Some(match words[0] {
@@ -414,10 +362,7 @@ fn compare(word: &str) -> Compare {
         _ => (4, TargetUnion::Lease(number())),
     };
     Compare {
-        result: ["=", ">", "<", "!"]
-            .iter()
-            .position(|r| *r == result)
-            .expect("a result") as i32,
+        result: ["=", ">", "<", "!"].iter().position(|r| *r == result).expect("a result") as i32,
         target,
         key: bytes(key),
         range_end: bytes(range_end),

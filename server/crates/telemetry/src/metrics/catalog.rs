@@ -355,11 +355,7 @@ A metric with labels is shown once there is something to count. `grpc_server_han
             "\n## {headline}\n\n| Metric | Type | Labels | Meaning |\n|---|---|---|---|\n"
         ));
         for metric in *metrics {
-            let labels: Vec<_> = metric
-                .labels
-                .iter()
-                .map(|label| format!("`{label}`"))
-                .collect();
+            let labels: Vec<_> = metric.labels.iter().map(|label| format!("`{label}`")).collect();
             page.push_str(&format!(
                 "| `{}` | {} | {} | {} |\n",
                 metric.name,

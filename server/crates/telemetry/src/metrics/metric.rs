@@ -50,9 +50,7 @@ impl Buckets {
     pub fn bounds(self) -> Vec<f64> {
         match self {
             Self::Exponential { start, count } => {
-                std::iter::successors(Some(start), |bound| Some(bound * 2.0))
-                    .take(count)
-                    .collect()
+                std::iter::successors(Some(start), |bound| Some(bound * 2.0)).take(count).collect()
             }
             Self::Default => prometheus::DEFAULT_BUCKETS.to_vec(),
         }
@@ -76,26 +74,15 @@ pub(super) const fn exponential(start: f64, count: usize) -> Buckets {
 }
 
 pub(super) const fn counter(name: &'static str, help: &'static str) -> Metric {
-    Metric {
-        name,
-        kind: Kind::Counter,
-        labels: &[],
-        help,
-    }
+    Metric { name, kind: Kind::Counter, labels: &[], help }
 }
 
 pub(super) const fn gauge(name: &'static str, help: &'static str) -> Metric {
-    Metric {
-        kind: Kind::Gauge,
-        ..counter(name, help)
-    }
+    Metric { kind: Kind::Gauge, ..counter(name, help) }
 }
 
 pub(super) const fn histogram(name: &'static str, buckets: Buckets, help: &'static str) -> Metric {
-    Metric {
-        kind: Kind::Histogram(buckets),
-        ..counter(name, help)
-    }
+    Metric { kind: Kind::Histogram(buckets), ..counter(name, help) }
 }
 
 impl Metric {
@@ -124,9 +111,7 @@ pub(super) trait Handle {
 
 fn register<C: Collector + Clone + 'static>(registry: &Registry, made: prometheus::Result<C>) -> C {
     let made = made.expect("the catalog holds valid names");
-    registry
-        .register(Box::new(made.clone()))
-        .expect("a name has one handle");
+    registry.register(Box::new(made.clone())).expect("a name has one handle");
     made
 }
 
@@ -162,10 +147,7 @@ impl Handle for Histogram {
 
 impl Handle for HistogramVec {
     fn of(metric: &Metric, registry: &Registry) -> Self {
-        register(
-            registry,
-            Self::new(metric.histogram_options(), metric.labels),
-        )
+        register(registry, Self::new(metric.histogram_options(), metric.labels))
     }
 }
 

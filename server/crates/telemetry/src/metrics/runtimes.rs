@@ -15,10 +15,7 @@ pub fn register(runtime: &tokio::runtime::Runtime) {
 
 /// Adds how many tasks there are.
 pub fn collect(families: &mut Families) {
-    let tasks: usize = RUNTIMES
-        .lock()
-        .iter()
-        .map(|runtime| runtime.metrics().num_alive_tasks())
-        .sum();
+    let tasks: usize =
+        RUNTIMES.lock().iter().map(|runtime| runtime.metrics().num_alive_tasks()).sum();
     families.add("go_goroutines", tasks as f64);
 }
