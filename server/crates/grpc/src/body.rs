@@ -47,12 +47,6 @@ impl From<Body> for RequestBody {
 }
 
 impl RequestBody {
-    /// A body without bytes.
-    #[must_use]
-    pub fn empty() -> Self {
-        Self::Made(Body::empty())
-    }
-
     /// Reads a small body that the answer does not need, when it says how long it is. Behind an answer that comes
     /// before the body of its request HTTP/2 has to reset the stream, and curl 7.88 then loses the answer.
     pub async fn discard_announced(self) {
