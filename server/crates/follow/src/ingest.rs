@@ -315,38 +315,52 @@ impl Follower {
         Ok(header.revision)
     }
 
-    /// Makes sure that the source has the last put of this cluster. One that was restored from a backup may have gone on since, up
-    /// to a later revision.
+    /// Makes sure that the source has the last changes of this cluster. One that was restored from a backup may have gone on since,
+    /// up to a later revision.
     async fn check_history(&self) -> Result<(), IngestError> {
-        let Some(last) = self.last_put().map_err(RequestError::from)? else {
-            return Ok(());
-        };
-        let revision = last.revision.main;
-        let request = RangeRequest { key: last.key, revision, ..RangeRequest::default() };
-        let found: Result<RangeResponse, _> = self.source.ask(&rpc::RANGE, &request).await;
-        match found {
-            Ok(found) if found.kvs.first() == Some(&last.key_value) => Ok(()),
-            // Whether that is too much is seen when it is watched.
-            Err(RequestError::Etcd(EtcdError::Compacted)) => Ok(()),
-            Ok(_) => Err(restored(&format!("it has another change at revision {revision}"))),
-            Err(error) => Err(error.into()),
-        }
-    }
-
-    fn last_put(&self) -> Result<Option<StoredEvent>, ReadError> {
-        let reader = self.keyspace.reader();
-        let newest = reader.revision();
-        let oldest = reader.compact_revision().max(newest - COMPARED_REVISIONS);
-        for revision in (oldest..=newest).rev() {
-            let scan = reader.events(revision, revision, usize::MAX, &|_| true, false)?;
-            let mut events = scan.batches.into_iter().flat_map(|batch| batch.events);
-            // Of a key that was changed twice in this revision, only the later pair can be read.
-            let put = events.rfind(|event| !event.tombstone);
-            if put.is_some() {
-                return Ok(put);
+        let newest = self.keyspace.reader().revision();
+        for change in self.last_changes(newest).map_err(RequestError::from)? {
+            let revision = change.revision.main;
+            let expected = (!change.tombstone).then_some(&change.key_value);
+            let request = RangeRequest { key: change.key, revision, ..RangeRequest::default() };
+            let found: Result<RangeResponse, _> = self.source.ask(&rpc::RANGE, &request).await;
+            match found {
+                Ok(found) if found.kvs.first() == expected => {}
+                Ok(_) => {
+                    return Err(restored(&format!("it has another change at revision {revision}")));
+                }
+                Err(RequestError::Etcd(EtcdError::Compacted)) if revision < newest => {}
+                Err(RequestError::Etcd(EtcdError::Compacted)) => {
+                    let compact_revision = self.source.compacted_after(newest).await?;
+                    return Err(compacted(compact_revision.unwrap_or(newest + 1), newest));
+                }
+                Err(error) => return Err(error.into()),
             }
         }
-        Ok(None)
+        Ok(())
+    }
+
+    /// Returns the last change. If that is a deletion, the last put follows: a key that is missing proves less.
+    fn last_changes(&self, newest: i64) -> Result<Vec<StoredEvent>, ReadError> {
+        let reader = self.keyspace.reader();
+        let oldest = reader.compact_revision().max(newest - COMPARED_REVISIONS);
+        let mut changes = Vec::new();
+        for revision in (oldest..=newest).rev() {
+            let scan = reader.events(revision, revision, usize::MAX, &|_| true, false)?;
+            let events = scan.batches.into_iter().flat_map(|batch| batch.events);
+            // Of a key that was changed twice in this revision, only the later state can be read.
+            let mut keys = HashSet::new();
+            for event in events.rev().filter(|event| keys.insert(event.key.clone())) {
+                if !event.tombstone {
+                    changes.push(event);
+                    return Ok(changes);
+                }
+                if changes.is_empty() {
+                    changes.push(event);
+                }
+            }
+        }
+        Ok(changes)
     }
 
     /// Has the changes of an answer applied, and of those that wait behind it.
@@ -363,11 +377,7 @@ impl Follower {
             let answer = answer.map_err(IngestError::Watch)?;
             self.came.fetch_add(1, Ordering::Relaxed);
             if answer.compact_revision > 0 {
-                return Err(IngestError::Final(format!(
-                    "the followed cluster has compacted the revisions up to {}, and the copy is at {}",
-                    answer.compact_revision,
-                    self.keyspace.reader().revision()
-                )));
+                return Err(compacted(answer.compact_revision, self.keyspace.reader().revision()));
             }
             if answer.canceled {
                 return Err(IngestError::Watch(Status::aborted(answer.cancel_reason)));
@@ -524,6 +534,12 @@ impl Follower {
         let here = self.keyspace.auth().state();
         Ok((there.enabled, there.auth_revision) == (here.enabled, here.revision))
     }
+}
+
+fn compacted(compact_revision: i64, revision: i64) -> IngestError {
+    IngestError::Final(format!(
+        "the followed cluster has compacted the revisions up to {compact_revision}, and the copy is at {revision}"
+    ))
 }
 
 fn restored(why: &str) -> IngestError {

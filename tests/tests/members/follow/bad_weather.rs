@@ -592,3 +592,38 @@ async fn a_large_value_is_followed_over_a_slow_link() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs programs of others"]
+async fn a_restore_of_etcd_that_only_undoes_a_deletion_is_noticed() {
+    within(TEST_LIMIT, async {
+        for (compacts, reason) in [(false, "was restored"), (true, "has compacted")] {
+            let mut source = Member::start(Program::Etcd).await;
+            source.client().put("old", "value").await.unwrap();
+            source.terminate().await;
+            let data = source.data_folder().to_owned();
+            let backup = data.with_file_name("backup");
+            copy_folder(&data, &backup);
+            source.restart().await;
+            let mut cluster = follower_of(&source).await;
+            let copy = &mut cluster.members[0];
+            let deletion = pb::DeleteRangeRequest { key: "old".into(), ..Default::default() };
+            copy.client().kv.clone().delete_range(deletion).await.unwrap();
+
+            copy.terminate().await;
+            source.terminate().await;
+            std::fs::remove_dir_all(&data).unwrap();
+            copy_folder(&backup, &data);
+            source.restart().await;
+            let etcd = source.client();
+            etcd.put("instead", "value").await.unwrap();
+            let next = etcd.put("next", "value").await.unwrap();
+            if compacts {
+                compact(&etcd, next).await;
+            }
+            copy.restart().await;
+            refuses_writes(&copy.client(), &etcd, reason).await;
+        }
+    })
+    .await;
+}
