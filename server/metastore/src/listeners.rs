@@ -1,6 +1,6 @@
 //! From the URLs of the options to bound sockets with their certificates.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
 use std::io;
 use std::path::Path;
@@ -19,6 +19,7 @@ use metastore_network::tls::{Endpoint, ServerTls, TlsError, TlsSettings};
 use metastore_network::{Callers, ListenUrl, tls};
 use metastore_options::Config;
 use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
 
 use crate::client_threads::ClientThreads;
 use crate::endpoints::{EndpointPlan, plan};
@@ -26,6 +27,8 @@ use crate::run_error::RunError;
 
 /// Longest time in which a client has to send the head of an HTTP request to the peer port.
 const PEER_HEADER_TIMEOUT: Duration = Duration::from_secs(30);
+/// Only the newest HTTP connections to the peer port stay, because they use the open files that are kept for members.
+const PEER_HTTP_CONNECTIONS_MAX: usize = 16;
 
 /// Makes the certificates of `--auto-tls` and `--peer-auto-tls` below the data directory, or finds
 /// those that were made before.
@@ -264,7 +267,7 @@ impl ClientSocket {
         let socket = socket.ok_or(io::ErrorKind::AddrInUse)?;
         let address = socket.address().to_string();
         let socket = socket.register(match plan.traffic {
-            Traffic::Metrics => Callers::Members,
+            Traffic::Metrics => Callers::Monitors,
             Traffic::Both | Traffic::Grpc | Traffic::Http => Callers::Clients,
         })?;
         let threads = Arc::clone(threads);
@@ -292,9 +295,16 @@ impl ClientSocket {
 
 /// Serves HTTP on the peer port.
 pub async fn serve_peer_http(pages: Pages, mut connections: mpsc::Receiver<BoxedStream>) {
+    let mut newest: VecDeque<JoinHandle<()>> = VecDeque::new();
     while let Some(stream) = connections.recv().await {
+        newest.retain(|connection| !connection.is_finished());
+        if newest.len() == PEER_HTTP_CONNECTIONS_MAX
+            && let Some(oldest) = newest.pop_front()
+        {
+            oldest.abort();
+        }
         let pages = pages.clone();
-        tokio::spawn(async move {
+        newest.push_back(tokio::spawn(async move {
             let answer = service_fn(move |request| {
                 let answer = pages.answer_peer(&request);
                 std::future::ready(Ok::<_, Infallible>(answer))
@@ -305,6 +315,6 @@ pub async fn serve_peer_http(pages: Pages, mut connections: mpsc::Receiver<Boxed
                 .header_read_timeout(PEER_HEADER_TIMEOUT)
                 .serve_connection(TokioIo::new(stream), answer)
                 .await;
-        });
+        }));
     }
 }

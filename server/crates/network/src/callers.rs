@@ -20,7 +20,9 @@ const PATIENCE: Duration = Duration::from_secs(1);
 pub enum Callers {
     /// Clients. Any program may come as one.
     Clients,
-    /// Other members, and the readers of health and metrics. They get in when clients have taken all that they can.
+    /// Readers of health and metrics. They get in when clients have taken all that they can.
+    Monitors,
+    /// Other members. They get in when monitors have, too.
     Members,
 }
 
@@ -44,6 +46,7 @@ impl Callers {
         let free = FREE_FILES.min(limit / 2);
         let free = match self {
             Self::Clients => free,
+            Self::Monitors => free * 15 / 16,
             Self::Members => free / 4 * 3,
         };
         // A new file gets the lowest free number, so at least as many are open.

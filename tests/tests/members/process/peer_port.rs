@@ -149,3 +149,32 @@ async fn a_caller_that_has_not_said_who_it_is_may_say_little() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unfinished_http_requests_do_not_keep_members_out() {
+    within(async {
+        let metrics = format!("127.0.0.1:{}", metastore_tests::member::free_port());
+        let builder = metastore_tests::MemberBuilder::new(Program::MetaStore);
+        let member = builder.flag(format!("--listen-metrics-urls=http://{metrics}")).start().await;
+        let client = member.client();
+        client.put("a", "1").await.unwrap();
+        let process = Pid::from_raw(member.process_id().unwrap().try_into().unwrap());
+        let limit = Rlimit { current: Some(FILES_MAX), maximum: Some(FILES_MAX) };
+        prlimit(process, Resource::Nofile, limit).unwrap();
+        for address in [member.builder().peer_address(), metrics] {
+            let mut unfinished = Vec::new();
+            for _ in 0..FILES_MAX {
+                let mut stream = TcpStream::connect(&address).unwrap();
+                stream.write_all(b"GET /version HTTP/1.1\r\n").unwrap();
+                unfinished.push(stream);
+                // The member takes each one before the next comes.
+                tokio::time::sleep(Duration::from_millis(2)).await;
+            }
+            let started = Instant::now();
+            Stranger::greet_as_told_by(&client, &member, Channel::Control).await;
+            let took = started.elapsed();
+            assert!(took < deadline(GREETED_WITHIN), "beside {address} it took {took:?}");
+        }
+    })
+    .await;
+}
