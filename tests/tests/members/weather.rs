@@ -35,6 +35,14 @@ fn milliseconds(time: Duration) -> String {
     format!("{} ms", time.as_millis())
 }
 
+/// Returns the goal under `make weather`, which has the machine for itself, and else the limit for a busy machine.
+fn limit<T>(goal: T, when_busy: T) -> T {
+    match std::env::var("METASTORE_TEST_SUBJECT").as_deref() {
+        Ok("metastore") => goal,
+        _ => when_busy,
+    }
+}
+
 fn options() -> ClusterOptions {
     ClusterOptions::new(subject())
 }
@@ -87,8 +95,11 @@ async fn far_from_each_other(round_trip: Duration, flags: &[&str], elections_max
     say(format!("{row}, new leaders in {TIME:?}"), elections);
     say(format!("{row}, put"), milliseconds(put));
     say(format!("{row}, linearizable read"), milliseconds(read));
-    assert!(elections <= elections_max, "{elections} elections");
-    assert!(put.max(read) < deadline(2 * round_trip), "{put:?}, {read:?}");
+    assert!(elections <= limit(0, elections_max), "{elections} elections");
+    assert!(
+        put.max(read) < limit(round_trip * 6 / 5, deadline(2 * round_trip)),
+        "{put:?}, {read:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -131,7 +142,7 @@ async fn slow_disks_only_make_it_slower() {
         .await;
         let recovered = killed.elapsed();
         say(format!("{row}, puts after the death of the leader"), milliseconds(recovered));
-        assert!(put < deadline(4 * DELAY), "{put:?}");
+        assert!(put < limit(DELAY * 6 / 5, deadline(4 * DELAY)), "{put:?}");
     })
     .await;
 }

@@ -6,7 +6,7 @@ use metastore_tests::cluster::ClusterOptions;
 use metastore_tests::relay::Link;
 use metastore_tests::{Cluster, deadline};
 
-use super::{RETRY_PAUSE, milliseconds, options, say, within};
+use super::{RETRY_PAUSE, limit, milliseconds, options, say, within};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_large_put_goes_over_slow_links() {
@@ -31,7 +31,7 @@ async fn a_large_put_goes_over_slow_links() {
         }
         put.expect("it is done in time").unwrap();
         let needed = Duration::from_secs_f64(VALUE_BYTES as f64 / f64::from(BYTES_PER_SECOND));
-        assert!(took < deadline(3 * needed), "{took:?}");
+        assert!(took < limit(needed * 6 / 5, deadline(3 * needed)), "{took:?}");
     })
     .await;
 }
