@@ -806,6 +806,11 @@ fn first_leader(simulation: &mut Simulation) -> u64 {
 }
 
 #[test]
+fn members_far_apart_with_slow_disks_elect_a_leader() {
+    simulate(metastore_tests::seed(), Plan { weather: Some(Weather::WORST), ..FAULTS });
+}
+
+#[test]
 fn older_members_stop_at_a_new_command_and_go_on_after_their_upgrade() {
     let seed = metastore_tests::seed();
     let mut simulation = Simulation::new(seed, SLOW_DISKS);

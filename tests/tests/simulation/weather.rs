@@ -34,6 +34,9 @@ impl Weather {
     /// One machine room, where a sync takes a third of an election timeout.
     pub(crate) const SLOW_DISKS: Self = Self { sync_ticks: 100, ..Self::CALM };
 
+    /// Round trips of 400 ms and syncs of 500 ms outside.
+    pub(crate) const WORST: Self = Self { distance: 60, sync_ticks: 150, ..Self::CALM };
+
     /// In half of all cases calm.
     pub(crate) fn draw(random: &mut StdRng) -> Self {
         if random.random_bool(0.5) {
@@ -41,7 +44,9 @@ impl Weather {
         }
         let sync_ticks = [0, 10, 30, 90, 150][random.random_range(0..5)];
         Self {
-            distance: random.random_range(0..=DISTANCE_MAX.saturating_sub(sync_ticks)),
+            distance: random.random_range(
+                0..=DISTANCE_MAX.saturating_sub(sync_ticks).max(Self::WORST.distance),
+            ),
             loss: [0, 50, 200][random.random_range(0..3)],
             bytes_per_tick: 10_f64.powf(random.random_range(2.3..5.0)),
             sync_ticks,

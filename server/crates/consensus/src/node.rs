@@ -37,6 +37,8 @@ use crate::transport::{Connector, Listener, Peers};
 
 /// Least time for a sign of life of a member: a sync of a slow disk.
 const ANSWER_TIMEOUT_MIN: Duration = Duration::from_millis(500);
+/// So many failed elections in a row make the next one longer.
+const FAILED_ELECTIONS_MAX: u64 = 4;
 /// Entries that are purged from the log at a time, so that not every entry costs a record.
 const PURGE_BATCH_MAX: u64 = 1000;
 /// Followers get a snapshot when the entries that they need were purged, never for mere lag.
@@ -122,6 +124,9 @@ pub(crate) fn raft_config(options: &ConsensusOptions) -> Result<Config, StartErr
 
 /// Stands for election when the leader has been silent for 5/4 E to 7/4 E, where etcd has E to 2E. After a start, when it may be that
 /// no member leads, the first time is shorter.
+///
+/// An election takes two round trips and two syncs. If several terms pass without a leader, that may be too long for this time, so
+/// each further term adds 1/2 E.
 async fn replace_silent_leader(
     election_timeout: Duration,
     pre_vote: bool,
@@ -134,13 +139,20 @@ async fn replace_silent_leader(
     let mut least = election / 4;
     // When this member last led or stood for election. Votes take as long to come as a leader may be silent.
     let mut active_at = Instant::now();
+    let mut term_with_leader = leadership.role().term;
     loop {
         let patience = least + random.random_range(0..=election / 2);
         let patience = Duration::from_millis(patience);
         loop {
-            if leadership.role().leads {
+            let role = leadership.role();
+            if role.leads {
                 active_at = Instant::now();
             }
+            if role.leader.is_some() {
+                term_with_leader = role.term;
+            }
+            let failed = role.term.saturating_sub(term_with_leader + 1).min(FAILED_ELECTIONS_MAX);
+            let patience = patience + Duration::from_millis(failed * election / 2);
             let heard = contact.silence().into_iter().chain(contact.since_vote());
             let silence = heard.fold(active_at.elapsed(), Duration::min);
             let left = patience.saturating_sub(silence);

@@ -93,15 +93,13 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         Box::pin(self.append.stream(input))
     }
 
-    // A vote's deadline ends before openraft's own, which would drop the call unseen: only a call
-    // that times out here gives up a connection that is dead.
     async fn vote(
         &mut self,
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let request = control::vote_request_to_message(&rpc);
-        let answer = self.control(method::VOTE, &request, option.soft_ttl()).await?;
+        let answer = self.control(method::VOTE, &request, vote_timeout(&option)).await?;
         control::vote_answer_from_message(answer).map_err(unreachable)
     }
 
@@ -111,7 +109,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let request = control::vote_request_to_message(&rpc);
-        let answer = self.control(method::PRE_VOTE, &request, option.soft_ttl()).await?;
+        let answer = self.control(method::PRE_VOTE, &request, vote_timeout(&option)).await?;
         control::vote_answer_from_message(answer).map_err(unreachable)
     }
 
@@ -145,4 +143,10 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         });
         Some(Backoff::new(pauses))
     }
+}
+
+/// Returns a little less than openraft's own timeout, which would drop the call unseen: only a call that times out here gives up a
+/// connection that is dead.
+fn vote_timeout(option: &RPCOption) -> Duration {
+    option.hard_ttl() * 49 / 50
 }
