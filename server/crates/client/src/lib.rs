@@ -288,7 +288,7 @@ impl Cluster {
         while_receiving(timeout, received_bytes, response).await
     }
 
-    /// Renews a lease. An endpoint that does not answer within `patience` is passed over.
+    /// Renews a lease. An endpoint that does not answer within `patience`, or that of the options, is passed over.
     ///
     /// # Errors
     /// As [`Self::ask`].
@@ -298,6 +298,7 @@ impl Cluster {
         patience: Duration,
     ) -> Result<LeaseKeepAliveResponse, Status> {
         let path = rpc::LEASE_KEEP_ALIVE.path();
+        let patience = patience.min(self.0.options.patience.unwrap_or(patience));
         // etcd's gRPC proxy drops a renewal whose stream has ended.
         let (message, _until_answered) = open_stream(&LeaseKeepAliveRequest { id });
         let request = request(path, &HeaderMap::new(), message);
@@ -463,6 +464,7 @@ impl Cluster {
         loop {
             let mut last = Status::unavailable("there is no address available");
             let mut is_any_leaderless = false;
+            let mut is_any_reached = false;
             let endpoints = self.in_order(first);
             let count = endpoints.len();
             // A watch at a member without a leader gets no events.
@@ -492,6 +494,7 @@ impl Cluster {
                     endpoint.note_failure();
                     last = Status::unavailable(format!("{UNSENT}{}\"", status.message()));
                 } else if is_refused || may_repeat && is_lost(&status) {
+                    is_any_reached = true;
                     last = status;
                 } else {
                     return Err(status);
@@ -504,7 +507,7 @@ impl Cluster {
             }
             rounds += 1;
             // Without a quorum, each round takes seconds.
-            let waits_for_quorum = may_repeat && patience.is_none() && !is_unsent(&last);
+            let waits_for_quorum = may_repeat && patience.is_none() && is_any_reached;
             if Instant::now() >= deadline && (!waits_for_quorum || rounds >= ROUNDS_MAX) {
                 return Err(last);
             }
@@ -706,7 +709,7 @@ mod tests {
             std::thread::sleep(RETRY_TIME_MAX);
             Some(EtcdError::Timeout.into())
         });
-        let answer = call(&[&member.await], &rpc::RANGE).await;
+        let answer = call(&[&member.await, &CLOSED.to_owned()], &rpc::RANGE).await;
         assert!(answer.is_ok(), "{answer:?}");
     }
 

@@ -22,10 +22,9 @@ use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::{
     AlarmResponse, AuthEnableResponse, AuthUserAddRequest, AuthUserChangePasswordRequest,
     CompactionRequest, CompactionResponse, DeleteRangeResponse, LeaseGrantResponse,
-    LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseRevokeRequest, LeaseRevokeResponse,
-    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, PutResponse, RangeRequest, RangeResponse,
-    ResponseHeader, SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse, TxnResponse,
-    WatchCreateRequest,
+    LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+    PutResponse, RangeRequest, RangeResponse, ResponseHeader, SnapshotRequest, SnapshotResponse,
+    StatusRequest, StatusResponse, TxnResponse, WatchCreateRequest,
 };
 use metastore_proto::internal::command::Request;
 use metastore_proto::repeat::is_lost;
@@ -119,9 +118,9 @@ impl SourceCluster {
         request: &Q,
     ) -> Result<A, RequestError> {
         let answer = self.cluster.ask_at(endpoint, rpc.path(), request);
-        let answer = match rpc.is_repeatable() {
+        let answer = match rpc.is_repeatable() && endpoint.is_none() {
             true => self.cluster.while_receiving(patience, answer).await,
-            // A write stays with its endpoint, which may be lost while another one sends much.
+            // The request stays with its endpoint, which may be lost while another one sends much.
             false => tokio::time::timeout(patience, answer).await.ok(),
         };
         let answer = answer.ok_or(EtcdError::Timeout)?;
@@ -417,9 +416,9 @@ impl Source for SourceCluster {
 
     fn renew_lease(&self, id: i64) -> BoxFuture<'_, Result<i64, RequestError>> {
         async move {
-            let request = LeaseKeepAliveRequest { id };
-            let answer = self.ask::<_, LeaseKeepAliveResponse>(&rpc::LEASE_KEEP_ALIVE, &request);
-            Ok(answer.await?.ttl)
+            let answer = self.cluster.renew_lease(id, CALL_TIMEOUT);
+            let answer = tokio::time::timeout(CALL_TIMEOUT, answer).await;
+            Ok(answer.map_err(|_| EtcdError::Timeout)?.map_err(|status| error_of(&status))?.ttl)
         }
         .boxed()
     }
