@@ -27,7 +27,7 @@ use tokio::io::AsyncWriteExt;
 use tokio_util::io::{StreamReader, SyncIoBridge};
 
 use crate::artifact::{self, Hashed};
-use crate::member_client::{MemberClient, TlsFiles};
+use crate::member_client::{CallError, MemberClient, TlsFiles};
 use crate::settings::AgentWork;
 
 /// Where Kubernetes looks for the message of a container that ended.
@@ -36,6 +36,9 @@ const TERMINATION_LOG: &str = "/dev/termination-log";
 const MESSAGE_BYTES_MAX: usize = 4000;
 /// The longest that a member may send nothing of a snapshot. It sends while it reads.
 pub const SNAPSHOT_SILENCE: Duration = Duration::from_secs(60);
+/// How long a new Pod tries to reach its member, and the pause between two tries.
+const REACH_TIMEOUT: Duration = Duration::from_secs(45);
+const REACH_PAUSE: Duration = Duration::from_secs(1);
 /// Bytes that are read at once.
 const BUFFER_BYTES: usize = 1 << 20;
 
@@ -216,11 +219,29 @@ async fn connect(settings: &AgentSettings) -> anyhow::Result<MemberClient> {
     let host = settings.endpoint.split("://").nth(1).unwrap_or_default();
     let host = host.rsplit_once(':').map_or(host, |(host, _)| host);
     let client = MemberClient::new(&settings.endpoint, host, tls.as_ref())?;
+    until_reachable(&client).await.with_context(|| {
+        format!("cannot reach {}; check the member and the NetworkPolicies", settings.endpoint)
+    })?;
     let Ok(password) = std::env::var("METASTORE_OPERATOR_PASSWORD") else {
         return Ok(client);
     };
     let token = client.log_in(names::OPERATOR_USER, &password).await?;
     Ok(client.with_token(token))
+}
+
+/// Waits until the member responds, if only with a refusal. A network plugin needs some time to let a new Pod through its policies.
+///
+/// # Errors
+/// The last one, when the time is over.
+pub async fn until_reachable(client: &MemberClient) -> Result<(), CallError> {
+    let started = tokio::time::Instant::now();
+    loop {
+        match client.status().await {
+            Ok(_) | Err(CallError::Refused(_)) => return Ok(()),
+            Err(error) if started.elapsed() > REACH_TIMEOUT => return Err(error),
+            Err(_) => tokio::time::sleep(REACH_PAUSE).await,
+        }
+    }
 }
 
 /// Writes the stream to a file. The server ends it with a checksum of everything before, which the utility compares.

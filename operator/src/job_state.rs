@@ -78,8 +78,12 @@ fn end_of_agent(pod: &Pod) -> Option<&ContainerStateTerminated> {
 /// Whether the agent has ended so, while another container keeps its Pod running. The sidecars of older service meshes never
 /// end, and the Job would not, either.
 fn is_held_open(pod: &Pod, has_succeeded: bool) -> bool {
-    let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
-    let end = end_of_agent(pod).filter(|_| phase == Some("Running"));
+    // Not by the phase: each Pod stays Running for a moment after its last container.
+    let mut containers =
+        pod.status.iter().flat_map(|status| status.container_statuses.iter().flatten());
+    let another_runs =
+        containers.any(|one| one.state.as_ref().is_some_and(|state| state.running.is_some()));
+    let end = end_of_agent(pod).filter(|_| another_runs);
     end.is_some_and(|end| (end.exit_code == 0) == has_succeeded)
 }
 

@@ -32,7 +32,7 @@ mod waiting;
 /// Inner parts for the tests of this crate.
 #[doc(hidden)]
 pub mod testing {
-    pub use crate::agent::{HashKv, SNAPSHOT_SILENCE, compare, download_snapshot};
+    pub use crate::agent::{HashKv, SNAPSHOT_SILENCE, compare, download_snapshot, until_reachable};
     pub use crate::artifact::{read as read_artifact, write as write_artifact};
     pub use crate::backups::{backup_pass, schedule_pass};
     pub use crate::certificates::{

@@ -6,7 +6,7 @@ use axum::body::{Body, Bytes};
 use axum::response::IntoResponse;
 use futures::StreamExt;
 use metastore_operator::testing::{
-    HashKv, MemberClient, SNAPSHOT_SILENCE, compare, download_snapshot,
+    HashKv, MemberClient, SNAPSHOT_SILENCE, compare, download_snapshot, until_reachable,
 };
 use metastore_operator_core::BackupReport;
 use metastore_proto::etcdserverpb::SnapshotResponse;
@@ -66,4 +66,15 @@ async fn half_a_snapshot_is_none() {
     let client = member(false).await;
     let error = download_snapshot(&client, &file, SHORT_SILENCE).await.unwrap_err();
     assert!(error.to_string().contains("has sent nothing"), "{error:#}");
+}
+
+#[tokio::test]
+async fn a_new_pod_waits_until_the_network_lets_it_through() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    tokio::spawn(async move {
+        drop(listener.accept().await);
+        axum::serve(listener, axum::Router::new()).await.unwrap();
+    });
+    until_reachable(&MemberClient::new(&url, "localhost", None).unwrap()).await.unwrap();
 }

@@ -85,3 +85,11 @@ async fn a_sidecar_that_never_ends_keeps_no_job_from_its_end() {
     let state = state_with(Some(status(1, "no room")), "").await;
     assert_eq!(state, JobState::Failed("no room".into()));
 }
+
+#[tokio::test]
+async fn a_job_is_tried_again_after_its_first_pod_has_failed() {
+    let agent = container("agent", json!({"terminated": {"exitCode": 1, "message": "no route"}}));
+    let state =
+        state_with(Some(json!({"phase": "Running", "containerStatuses": [agent]})), "").await;
+    assert!(matches!(state, JobState::Running | JobState::Waiting(_)), "{state:?}");
+}
