@@ -84,8 +84,7 @@ pub fn generated_files() -> Vec<(String, String)> {
         let text = serde_saphyr::to_string(&value).expect("JSON is YAML");
         let text = format!("{HEADER}{text}");
         let name = format!("{}.yaml", definition.spec.names.plural);
-        files.push((format!("crds/{name}"), text.clone()));
-        files.push((format!("charts/metastore-operator-crds/files/{name}"), text));
+        files.push((format!("crds/{name}"), text));
     }
     files.push(("charts/metastore-cluster/values.schema.json".to_owned(), values_schema()));
     files.push(("docs/reference/metastorecluster.md".to_owned(), reference_page()));
