@@ -168,7 +168,14 @@ impl Applier<'_> {
     /// Read, change, write with the version that was read.
     async fn update_identity(&self, change: &IdentityChange) -> anyhow::Result<()> {
         let seen = &self.seen.observation;
-        self.write_identity(|identity| change_identity(identity, change, seen, self.now)).await
+        self.write_identity(|identity| change_identity(identity, change, seen, self.now)).await?;
+        // The first member may need the room of the trial's Pod in a quota.
+        if let IdentityChange::RestoreBegins(record) = change
+            && let Some(task) = seen.tasks.iter().find(|task| task.name == record.task)
+        {
+            self.end_trial(&task.uid).await?;
+        }
+        Ok(())
     }
 
     async fn write_identity(

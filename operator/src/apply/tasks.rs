@@ -142,8 +142,7 @@ impl Applier<'_> {
                     self.now,
                 )];
                 self.write_task(&api, &task, status).await?;
-                let trial = trial_job(self.cluster.name, &uid_of(&task));
-                end_held_job(&self.context.client, self.cluster.namespace, &trial).await?;
+                self.end_trial(&uid_of(&task)).await?;
                 self.back_up_first(&task).await?;
                 return Ok(true);
             }
@@ -177,6 +176,11 @@ impl Applier<'_> {
         let job = maker.verify(&trial_job(self.cluster.name, &uid));
         apply(&self.context.client, &job).await?;
         Ok(())
+    }
+
+    pub(crate) async fn end_trial(&self, task_uid: &str) -> kube::Result<()> {
+        let trial = trial_job(self.cluster.name, task_uid);
+        end_held_job(&self.context.client, self.cluster.namespace, &trial).await
     }
 
     async fn back_up_first(&self, task: &MetaStoreTask) -> anyhow::Result<()> {

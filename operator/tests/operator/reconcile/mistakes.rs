@@ -630,10 +630,18 @@ async fn a_restore_keeps_the_members_until_there_is_room_for_its_volume() {
 
 #[tokio::test]
 async fn a_restore_ends_its_trial_although_a_sidecar_runs() {
-    let stage = grown().await;
-    stage.server.world.lock().has_sidecars = true;
-    unfold(&stage, "a restore", restore, is_restored).await;
-    assert_eq!(stage.paths("jobs"), [""; 0]);
+    for backs_up in [true, false] {
+        let stage = grown().await;
+        {
+            let mut world = stage.server.world.lock();
+            world.has_sidecars = true;
+            restore(&mut world);
+            world.at("metastoretasks/f")["spec"]["restoreInPlace"]["safetyBackup"] =
+                json!(backs_up);
+        }
+        unfold(&stage, "a restore", |_| {}, |world| world.facts.formed == 2).await;
+        assert_eq!(stage.paths("jobs"), [""; 0]);
+    }
 }
 
 /// Its first member reads it again after each failure.
