@@ -8,6 +8,8 @@ set -euo pipefail
 
 passed=$1.passed
 if [ "$passed" -nt "$1" ] && [ "$(cat "$passed")" = "$METASTORE_TEST_INPUTS" ]; then
+    # The operator's tests of users start the server.
+    [[ $PWD != */operator ]] || exec "$@" users::
     echo "test: passed already, and nothing has changed"
     exit
 fi
