@@ -17,7 +17,7 @@ ready() { kubectl -n kube-system wait --for=condition=Ready "pod/$1" --timeout=5
 
 etcd_of_kubeadm() {
     local node pki
-    "$here/cluster/image.sh" localhost/etcd:test "$tools/etcd"
+    "$here/cluster/image.sh" localhost/etcd:3.7.0-test "$tools/etcd"
     for node in 1 2 3; do
         cat >"$work/kubeadm.yaml" <<YAML
 apiVersion: kubeadm.k8s.io/v1beta4
@@ -31,7 +31,7 @@ kubernetesVersion: $(kubectl version -o json | jq -r .serverVersion.gitVersion)
 etcd:
   local:
     imageRepository: localhost
-    imageTag: test
+    imageTag: 3.7.0-test
     extraArgs: [{name: initial-cluster, value: "$(urls 2380 names)"}]
 YAML
         # All nodes have one authority.
@@ -63,7 +63,8 @@ copy() {
     write_manifest 1 new "$members"
     for node in 2 3; do
         eventually "member $((node - 1)) is ready" ready "metastore-node-$((node - 1))"
-        control member add "node-$node" --peer-urls="https://$(address "$node"):12380"
+        # As with etcd, the last member must have been connected for some seconds.
+        eventually "member $node is added" control member add "node-$node" --peer-urls="https://$(address "$node"):12380"
         members+=,node-$node=https://$(address "$node"):12380
         write_manifest "$node" existing "$members"
     done
