@@ -9,8 +9,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
@@ -244,10 +244,15 @@ struct Applier {
     state_machine: Arc<dyn StateMachine>,
     clock: Arc<AppliedClock>,
     fatal: Arc<FatalReporter>,
+    /// Why a job has failed. The next one may be on its way already, and must not run.
+    failure: OnceLock<String>,
 }
 
 impl Applier {
     fn run(&self, job: Job) -> Result<(), StateMachineError> {
+        if let Some(failure) = self.failure.get() {
+            return Err(StateMachineError(failure.clone()));
+        }
         let _reporter = PanicReporter(self.fatal.clone());
         let result = match job {
             Job::Apply { entries, memberships } => {
@@ -269,6 +274,7 @@ impl Applier {
                 Ok(())
             }
             Err(error) => {
+                self.failure.get_or_init(|| error.to_string());
                 self.fatal.report(format!("the state machine failed: {error}"));
                 Err(error)
             }
@@ -321,13 +327,9 @@ impl StateMachineAdapter {
                 // Sleeps at once when there is nothing to do. Channels that spin before took 3 % of the server's CPU.
                 while let Some((job, done)) = receiver.blocking_recv() {
                     let result = applier.run(job);
-                    let failed = result.is_err();
                     unfinished.fetch_sub(1, Ordering::Release);
                     // The core may have stopped meanwhile.
                     let _ = done.send(result);
-                    if failed {
-                        break;
-                    }
                 }
             }
         })?;
@@ -357,7 +359,12 @@ impl StateMachineAdapter {
             clock.publish(position);
         }
         Self {
-            applier: Arc::new(Applier { state_machine: state_machine.clone(), clock, fatal }),
+            applier: Arc::new(Applier {
+                state_machine: state_machine.clone(),
+                clock,
+                fatal,
+                failure: OnceLock::new(),
+            }),
             state_machine,
             log,
             execution: Execution::Inline,

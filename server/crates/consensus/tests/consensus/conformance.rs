@@ -6,9 +6,13 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use metastore_consensus::EntryLog;
-use metastore_consensus::testing::{LogAdapter, StateMachineAdapter, TypeConfig, adapters};
+use metastore_consensus::testing::{
+    Command, LogAdapter, StateMachineAdapter, TypeConfig, adapters, log_id,
+};
 use metastore_raft_log::{Completion, LogEntry, LogPosition, LogState, RaftLog};
 use openraft::StorageError;
+use openraft::entry::RaftEntry;
+use openraft::storage::RaftStateMachine;
 use openraft::testing::log::{StoreBuilder, Suite};
 
 use super::cluster::{HandlerCalls, open_log};
@@ -81,4 +85,14 @@ impl StoreBuilder<TypeConfig, LogAdapter, StateMachineAdapter, tempfile::TempDir
 #[test]
 fn the_log_and_the_state_machine_adapter_pass_openrafts_suite() {
     tokio::runtime::Runtime::new().unwrap().block_on(Suite::test_all(Builder)).unwrap();
+}
+
+#[tokio::test]
+async fn no_entry_is_applied_after_one_has_failed() {
+    let (_directory, _log, mut state_machine) = Builder.build().await.unwrap();
+    for (index, command) in [(0, "fail"), (1, "next")] {
+        let entry = RaftEntry::new_normal(log_id(1, index), Command(command.into()));
+        let applied = state_machine.apply(futures::stream::iter([Ok((entry, None))])).await;
+        assert_eq!(applied.unwrap_err().to_string(), "told to fail");
+    }
 }
