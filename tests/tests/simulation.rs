@@ -743,11 +743,18 @@ fn simulate(seed: u64, plan: Plan) -> Simulation {
             println!("seed {seed}: {summary}");
             simulation
         }
-        Err(failure) => panic!(
-            "SEED={seed} at {} ms: {failure}\nfaults:\n{}",
-            simulation.tick,
-            simulation.faults.join("\n"),
-        ),
+        Err(failure) => {
+            println!("SEED={seed} at {} ms: {failure}", simulation.tick);
+            println!("faults:\n{}", simulation.faults.join("\n"));
+            for id in simulation.running() {
+                let status = simulation.ask_all(&[id], |member| {
+                    Box::pin(async move { member.replication.consensus.status() })
+                });
+                println!("member {id}: {status:?}");
+            }
+
+            panic!("SEED={seed}: {failure}")
+        }
     }
 }
 
@@ -808,6 +815,15 @@ fn first_leader(simulation: &mut Simulation) -> u64 {
 #[test]
 fn members_far_apart_with_slow_disks_elect_a_leader() {
     simulate(metastore_tests::seed(), Plan { weather: Some(Weather::WORST), ..FAULTS });
+}
+
+/// A connection and a vote together take longer than a vote may.
+#[test]
+fn members_far_apart_elect_a_leader_over_new_connections() {
+    let seed = metastore_tests::seed();
+    let plan = Plan { first_members: 2, weather: Some(Weather::FARTHEST), ..SLOW_DISKS };
+    let mut simulation = Simulation::new(seed, plan);
+    first_leader(&mut simulation);
 }
 
 #[test]

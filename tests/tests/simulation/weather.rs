@@ -37,6 +37,9 @@ impl Weather {
     /// Round trips of 400 ms and syncs of 500 ms outside.
     pub(crate) const WORST: Self = Self { distance: 60, sync_ticks: 150, ..Self::CALM };
 
+    /// The longest distance, with quick disks.
+    pub(crate) const FARTHEST: Self = Self { distance: DISTANCE_MAX, ..Self::CALM };
+
     /// In half of all cases calm.
     pub(crate) fn draw(random: &mut StdRng) -> Self {
         if random.random_bool(0.5) {

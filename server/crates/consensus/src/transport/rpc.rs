@@ -76,7 +76,7 @@ impl RpcClient {
         tokio::time::timeout(timeout, answered).await.unwrap_or(Err(PeerError::TimedOut))
     }
 
-    /// Gives the connection up, for callers that detect a dead connection before the kernel does.
+    /// Gives the connection up unless it is new, for callers that detect a dead connection before the kernel does.
     pub(crate) fn reset(&self) {
         self.reset.notify_waiters();
     }
@@ -125,6 +125,7 @@ impl Client {
         let period = self.dialer.answer_timeout(self.member);
         let mut interval = tokio::time::interval_at(Instant::now() + period, period);
         interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let opened = Instant::now();
         let mut next_id = PING_ID;
         let mut next = Next::Call(first);
         loop {
@@ -168,7 +169,8 @@ impl Client {
                 },
                 _ = interval.tick(), if !pending.lock().is_empty() => Next::Tick,
                 _ = &mut answers => break,
-                () = self.reset.notified() => break,
+                // A call that had to connect first may be late although all is well. The next one needs this connection.
+                () = self.reset.notified(), if opened.elapsed() > self.dialer.timeouts.connect => break,
             };
         }
         answers.abort();
