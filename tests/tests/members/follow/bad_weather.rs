@@ -311,6 +311,8 @@ async fn hashing_member(source: &Member) -> String {
             let response = channel.oneshot(request.map(tonic::body::Body::new)).await?;
             if adds_user {
                 leaving.send_replace(true);
+                // The response must not overtake the end of listener and connection.
+                leaving.closed().await;
             }
             Ok::<_, tonic::transport::Error>(response.map(|body| {
                 StreamBody::new(BodyStream::new(body).then(move |frame| {
@@ -329,7 +331,7 @@ async fn hashing_member(source: &Member) -> String {
         loop {
             let stream = tokio::select! {
                 Ok((stream, _)) = listener.accept() => stream,
-                _ = left.wait_for(|left| *left) => return,
+                _ = left.wait_for(|left| *left) => return drop(listener),
             };
             let service = TowerToHyperService::new(service.clone());
             let mut left = left.clone();
@@ -341,6 +343,7 @@ async fn hashing_member(source: &Member) -> String {
                     _ = left.wait_for(|left| *left) => {}
                 }
                 connection.as_mut().graceful_shutdown();
+                drop(left);
                 let _ = connection.await;
             });
         }

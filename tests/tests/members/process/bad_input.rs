@@ -269,12 +269,12 @@ async fn ten_thousand_idle_connections_harm_nobody() {
             }
             idle.push(stream);
         }
+        // The member takes this connection after all others, which are idle from then on.
+        member.client().put("a", "2").await.unwrap();
         let start = Instant::now();
         let (pair, _) = client.get("a").await.unwrap();
-        assert_eq!(pair.unwrap().value, "1");
+        assert_eq!(pair.unwrap().value, "2");
         assert!(start.elapsed() < deadline(Duration::from_secs(2)), "took {:?}", start.elapsed());
-        let fresh = member.client();
-        fresh.put("a", "2").await.unwrap();
         let growth = super::resident_bytes(&member).saturating_sub(before);
         eprintln!("{count} idle connections: {} KiB each", growth / 1024 / count.max(1));
         if subject() == Program::MetaStore {
