@@ -182,6 +182,35 @@ impl Page {
         assert_eq!(found, json!([0, null]), "{}", self.text().await);
     }
 
+    /// Returns the faults of WCAG 2.2 A and AA in what the page shows now.
+    async fn accessibility_faults(&self) -> serde_json::Value {
+        self.run(&accessibility_checker()).await;
+        let check = "const done = arguments[0];
+            axe.run({runOnly: ['wcag2a', 'wcag2aa', 'wcag21a', 'wcag21aa', 'wcag22aa']}).then(({violations}) =>
+                done(violations.map(({id, nodes}) => `${id}: ${nodes[0].html}`)), (error) => done([String(error)]));";
+        self.client.execute_async(check, Vec::new()).await.unwrap()
+    }
+
+    async fn assert_accessible(&self) {
+        assert_eq!(self.accessibility_faults().await, json!([]), "{}", self.text().await);
+    }
+
+    /// Opens each view by the keyboard, in a cluster that has keys and neither leases nor users. Ends at the Overview.
+    async fn visit_all_views(&self) {
+        for (keys, text) in [
+            ("gk", "Folder"),
+            ("gl", "There are no leases."),
+            ("gw", "Pause"),
+            ("gu", "Authentication is off."),
+            ("gm", "Download a snapshot"),
+            ("go", "Entries behind"),
+        ] {
+            self.press(keys).await;
+            self.shows(text).await;
+            self.returns("return document.querySelector('#problem').textContent", json!("")).await;
+        }
+    }
+
     /// Writes a picture for the guide.
     async fn picture(&self, name: &str) {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/pictures");
@@ -240,10 +269,14 @@ async fn the_overview_says_that_members_are_down_and_what_to_do() {
         let every_plot_has_lines =
             "return document.querySelectorAll('figure path[d*=M]').length >= 6";
         page.returns(every_plot_has_lines, json!(true)).await;
+        page.visit_all_views().await;
 
         let name = cluster.members[1].builder().member_name().to_owned();
         cluster.members[1].kill();
+        let killed = std::time::Instant::now();
         page.shows(&format!("{name} stopped answering at")).await;
+        assert!(killed.elapsed() < deadline(Duration::from_secs(2)), "{:?}", killed.elapsed());
+        page.assert_accessible().await;
         page.shows("If one more fails, writes stop.").await;
         page.shows("Start it again on 127.0.0.1").await;
         assert!(page.client.title().await.unwrap().starts_with("1 down"));
@@ -252,6 +285,7 @@ async fn the_overview_says_that_members_are_down_and_what_to_do() {
         page.click("See what to do").await;
         cluster.members[2].kill();
         page.shows("Writes have stopped: 2 of 3 members do not answer.").await;
+        page.assert_accessible().await;
         page.click("Show how").await;
         page.shows("--force-new-cluster").await;
         page.click("Close").await;
@@ -784,6 +818,7 @@ async fn leases_are_shown_with_their_keys_and_revoked() {
         put_with_lease(&member, "service/web", "", 0xabc).await;
         page.shows("1 lease keeps 1 key alive.").await;
         page.shows("service/web").await;
+        page.assert_accessible().await;
         page.click("Revoke").await;
         page.shows("Revoke the lease abc?").await;
         page.answer(&[]).await;
@@ -867,6 +902,7 @@ async fn with_users_it_asks_who_is_there_and_shows_what_they_may_see() {
         page.click("Users").await;
         page.shows("2 users have access.").await;
         page.shows("read and write all keys").await;
+        page.assert_accessible().await;
         page.click("Log out root").await;
         page.answer(&[("name", "root"), ("password", "pass")]).await;
         page.shows("2 users have access.").await;
@@ -875,6 +911,7 @@ async fn with_users_it_asks_who_is_there_and_shows_what_they_may_see() {
         member.kill();
         member.restart().await;
         page.shows("Your login has ended.").await;
+        page.assert_accessible().await;
         page.click("Cancel").await;
         page.shows("Log in to see the cluster as it is now.").await;
         page.click("Keys").await;
@@ -913,6 +950,7 @@ async fn a_snapshot_is_downloaded_and_a_page_that_only_looks_changes_nothing() {
         for action in ["Edit", "Delete", "New key"] {
             assert!(!text.contains(action), "{text}");
         }
+        page.visit_all_views().await;
         page.close().await;
     })
     .await;
@@ -932,6 +970,7 @@ async fn a_key_is_created_over_tls() {
         page.answer(&[("key", "new/key"), ("value", "over TLS")]).await;
         page.shows("new/key").await;
         page.shows("over TLS").await;
+        page.visit_all_views().await;
         page.close().await;
     })
     .await;
@@ -959,13 +998,9 @@ async fn a_checker_finds_no_fault_of_accessibility() {
         return;
     }
     within(2 * TEST_LIMIT, async {
-        let checker = accessibility_checker();
         let member = member(&[]).await;
         member.client().put("/config/colour", "red").await.unwrap();
         member.client().put("/config/colour", "blue").await.unwrap();
-        let check = "const done = arguments[0];
-            axe.run({runOnly: ['wcag2a', 'wcag2aa', 'wcag21a', 'wcag21aa', 'wcag22aa']}).then(({violations}) =>
-                done(violations.map(({id, nodes}) => `${id}: ${nodes[0].html}`)), (error) => done([String(error)]));";
         for (is_light, is_narrow) in [(false, false), (false, true), (true, false), (true, true)] {
             let look = Look { is_light, is_narrow };
             let page = Page::open_as(&member.endpoint(), look).await;
@@ -978,8 +1013,7 @@ async fn a_checker_finds_no_fault_of_accessibility() {
                     .for_element(Locator::Css("main h1, dialog h2"))
                     .await
                     .unwrap();
-                page.run(&checker).await;
-                let faults = page.client.execute_async(check, Vec::new()).await.unwrap();
+                let faults = page.accessibility_faults().await;
                 assert_eq!(faults, json!([]), "{view}, light: {is_light}, narrow: {is_narrow}");
                 let is_wide = "return document.documentElement.scrollWidth > innerWidth";
                 assert_eq!(page.run(is_wide).await, json!(false), "{view} is too wide");
