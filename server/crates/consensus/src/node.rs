@@ -125,7 +125,7 @@ pub(crate) fn raft_config(options: &ConsensusOptions) -> Result<Config, StartErr
 /// Stands for election when the leader has been silent for 5/4 E to 7/4 E, where etcd has E to 2E. After a start, when it may be that
 /// no member leads, the first time is shorter.
 ///
-/// An election takes two round trips and two syncs. If several terms pass without a leader, that may be too long for this time, so
+/// An election takes two round trips and two syncs. If several terms pass without a leader, the elections may need more time, so
 /// each further term adds 1/2 E.
 async fn replace_silent_leader(
     election_timeout: Duration,
