@@ -196,7 +196,8 @@ window.addEventListener("hashchange", () => {
   const wasDeclined = isDeclined;
   isDeclined = false;
   if (latest) openSafely();
-  if (wasDeclined) follow();
+  // The Overview must not wait for the longer interval of the view before.
+  if (wasDeclined || (latest && location.hash === "#/overview")) follow();
 });
 document.addEventListener("visibilitychange", () => { if (!document.hidden && latest) follow(); });
 follow();
