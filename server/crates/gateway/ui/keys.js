@@ -147,6 +147,8 @@ export async function show({ main, parameters: first, signal, status, tell, isRe
   function follow(element, read) {
     let { revision } = status;
     let earliest = 0;
+    // The time that one list took says nothing about the next.
+    if (element === list) search.addEventListener("input", () => { earliest = 0; });
     document.addEventListener("status", async ({ detail }) => {
       const begin = performance.now();
       if (detail.revision === revision || begin < earliest || document.hidden || element.ariaBusy === "true" || !element.checkVisibility()) return;
