@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # The table of `make weather`: etcd and MetaStore when their members are far from each other, or have slow links, slow disks
-# or pauses. The figures are what the tests in tests/tests/members/weather.rs say, also those that fail. A figure that is
+# or pauses. The figures are what the tests in tests/tests/members/weather.rs print, also those that fail. A figure that is
 # missing was never reached. Takes five minutes; do nothing else on the machine meanwhile.
 set -euo pipefail
 

@@ -269,7 +269,7 @@ pub async fn download_snapshot(
     Ok(())
 }
 
-/// A member that says nothing for so long says nothing any more: the Job is tried again, with another member.
+/// A member that sends nothing for so long counts as lost: the Job is tried again, with another member.
 async fn heard<T>(silence: Duration, answer: impl Future<Output = T>) -> anyhow::Result<T> {
     tokio::time::timeout(silence, answer)
         .await
@@ -354,7 +354,7 @@ async fn verify(settings: &AgentSettings) -> anyhow::Result<VerifyReport> {
     Ok(VerifyReport { restore_seconds, message })
 }
 
-/// Compares the restored data with the live data. Two hashes say something only when both were compacted at the same
+/// Compares the restored data with the live data. Two hashes are comparable only when both were compacted at the same
 /// revision.
 ///
 /// # Errors

@@ -117,7 +117,7 @@ impl Applier<'_> {
         self.seen.observation.member(name)
     }
 
-    /// The client of the leader, else of any member that answered.
+    /// The client of the leader, else of any member that responded.
     pub(crate) fn leader(&self) -> anyhow::Result<&MemberClient> {
         let answered = || {
             self.seen

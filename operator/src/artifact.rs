@@ -1,5 +1,5 @@
-//! Compresses and encrypts snapshots on their way into a store, and back. The end of an artifact's name says how: `.zst` is
-//! Zstandard, and `.age` behind it the format of the program age, so that people can read artifacts without us.
+//! Compresses and encrypts snapshots on their way into a store, and back. The end of an artifact's name shows how: `.zst`
+//! is Zstandard, and `.age` behind it the format of the program age, so that people can read artifacts without us.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 
@@ -13,7 +13,7 @@ const ENCRYPTED: &str = ".age";
 /// Writes a snapshot as the artifact of this name, and gives the output back. `key` is what `age-keygen` has written.
 ///
 /// # Errors
-/// When the name asks for a key and there is none, and what the input and the output say.
+/// When the name asks for a key and there is none, and the errors of the input and the output.
 pub fn write<W: Write>(
     snapshot: impl Read,
     name: &str,
@@ -42,7 +42,7 @@ fn compress<W: Write>(mut snapshot: impl Read, name: &str, mut output: W) -> io:
 /// Writes the snapshot that is in the artifact of this name.
 ///
 /// # Errors
-/// When the artifact is damaged or was written with another key, and what the output says.
+/// When the artifact is damaged or was written with another key, and the errors of the output.
 pub fn read(
     artifact: impl BufRead,
     name: &str,

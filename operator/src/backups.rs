@@ -145,7 +145,7 @@ async fn reconcile_backup(
 /// One look at a backup, and the next step.
 ///
 /// # Errors
-/// When the API server refuses something or does not answer.
+/// When the API server refuses something or does not respond.
 pub async fn backup_pass(backup: &MetaStoreBackup, context: &Context) -> anyhow::Result<Requeue> {
     // The artifact stays: deleting a namespace or the definition deletes all these objects.
     if backup.metadata.deletion_timestamp.is_some() {
@@ -296,7 +296,7 @@ async fn reconcile_schedule(
 /// One look at a schedule, and the next step.
 ///
 /// # Errors
-/// When the API server refuses something or does not answer.
+/// When the API server refuses something or does not respond.
 pub async fn schedule_pass(
     schedule: &MetaStoreBackupSchedule,
     context: &Context,

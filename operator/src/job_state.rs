@@ -14,7 +14,7 @@ use crate::waiting::{is_in_preparation, last_warning, whole_waiting_reason};
 /// about to remove it.
 ///
 /// # Errors
-/// When the API server does not say.
+/// When the API server does not return it.
 pub async fn job_state(
     client: &Client,
     namespace: &str,

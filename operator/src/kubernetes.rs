@@ -200,7 +200,7 @@ pub(crate) fn uid_of<K: Resource>(object: &K) -> String {
     object.meta().uid.clone().unwrap_or_default()
 }
 
-/// A client whose calls end when the API server does not answer for so long. Not for watches.
+/// A client whose calls end when the API server does not respond for so long. Not for watches.
 ///
 /// # Errors
 /// When the configuration is none.
@@ -211,7 +211,8 @@ pub fn impatient(config: &Config, answer_timeout: Duration) -> kube::Result<Clie
     config.write_timeout = Some(answer_timeout);
     // Time without a request does not count.
     config.reset_reader_on_write = true;
-    // kube tries a refusal fifteen times in five minutes; a pass ends, says so, and is tried again in three seconds.
+    // kube tries a refusal fifteen times in five minutes; a pass ends, reports it, and is tried again in three
+    // seconds.
     config.default_retry = false;
     Client::try_from(config)
 }

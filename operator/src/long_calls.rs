@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 /// Time that a pass waits for the response. Most requests take less.
 const PATIENCE: Duration = Duration::from_millis(500);
-/// An outcome is dropped when no pass has asked for it for so long. It must not answer a later request of the same name.
+/// An outcome is dropped when no pass has asked for it for so long. It must not be returned for a later request of the same name.
 const UNASKED_MAX: Duration = Duration::from_secs(60);
 
 /// Phase and result of a task.

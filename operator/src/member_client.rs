@@ -1,4 +1,4 @@
-//! Calls to members, over etcd's API. Each has a deadline, and an outcome that says what to do.
+//! Calls to members, over etcd's API. Each has a deadline, and an outcome that tells the caller what to do.
 
 mod users;
 
@@ -89,7 +89,7 @@ impl TlsFiles {
     }
 }
 
-/// A hash of all keys. Two hashes say something about each other only at the same revision and the same compact revision.
+/// A hash of all keys. Two hashes are comparable only at the same revision and the same compact revision.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct KeysHash {
     pub(crate) hash: u32,
@@ -367,7 +367,7 @@ impl MemberClient {
     /// Logs in. `Ok(None)`: authentication is off.
     ///
     /// # Errors
-    /// When the member refuses the password, or does not answer.
+    /// When the member refuses the password, or does not respond.
     pub async fn log_in(&self, name: &str, password: &str) -> Result<Option<String>, CallError> {
         let message =
             pb::AuthenticateRequest { name: name.to_owned(), password: password.to_owned() };
@@ -396,7 +396,7 @@ impl MemberClient {
     /// Makes root and the operator's user with these passwords, and switches authentication on. What is done already is fine.
     ///
     /// # Errors
-    /// When the member refuses a step, or does not answer.
+    /// When the member refuses a step, or does not respond.
     pub async fn enable_auth(
         &self,
         root_password: &str,

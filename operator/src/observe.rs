@@ -1,4 +1,4 @@
-//! Observes a cluster. A member that does not answer is a fact and no error; only the Kubernetes API
+//! Observes a cluster. A member that does not respond is a fact and no error; only the Kubernetes API
 //! itself can make an observation fail.
 
 mod backups;

@@ -34,7 +34,7 @@ use crate::settings::{LogFormat, Settings};
 use crate::telemetry::Telemetry;
 use crate::{backups, users};
 
-/// After this time an answer of the API server counts as lost. It gives its own requests a minute at most; nothing
+/// After this time a response of the API server counts as lost. It gives its own requests a minute at most; nothing
 /// that a pass asks for takes it that long, and a pass that hangs would be the last of its cluster.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 /// The same for the Lease: it must be renewed while it is still trusted.
@@ -161,7 +161,7 @@ fn identity(settings: &Settings) -> String {
     std::env::var("HOSTNAME").unwrap_or_else(|_| format!("process-{}", std::process::id()))
 }
 
-/// Says clearly that the definitions are missing, instead of failing again and again in a watch.
+/// Reports clearly that the definitions are missing, instead of failing again and again in a watch.
 ///
 /// # Errors
 /// The definitions are missing or too old, or the API server does not respond.

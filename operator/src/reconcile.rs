@@ -112,7 +112,7 @@ pub async fn pass(object: &MetaStoreCluster, context: &Context) -> anyhow::Resul
         rollouts.admit(&full_name, &seen.observation, &decision.action)
     };
     if !is_admitted {
-        // Another cluster was faster by a moment. The next look says so.
+        // Another cluster was faster by a moment. The next look reports it.
         return Ok(Requeue::requeue(STANDBY_INTERVAL));
     }
     let applier = Applier { context, object: &object, cluster: &cluster, seen: &seen, now };
@@ -255,7 +255,7 @@ async fn look_failed(
 ) -> anyhow::Error {
     let error = anyhow::Error::from(error).context("looking at the cluster");
     let status = status_of_failed_look(previous, &error, now);
-    // The error of the look says more than that of the status, which most likely fails, too.
+    // The error of the look is more useful than that of the status, which most likely fails, too.
     if status != *previous {
         let _ = write_status(api, name, "MetaStoreCluster", &status).await;
     }
@@ -433,7 +433,7 @@ fn is_lasting_refusal(action: &Action, error: &anyhow::Error) -> bool {
     }
 }
 
-/// Message of the API server with its answer "forbidden".
+/// Message of the API server with its response "forbidden".
 fn refusal_of(error: &anyhow::Error) -> Option<String> {
     error.chain().find_map(|cause| match cause.downcast_ref() {
         Some(kube::Error::Api(status)) if status.code == 403 => Some(status.message.clone()),
@@ -448,7 +448,7 @@ fn is_refusal(condition: &Condition) -> bool {
         && condition.message.starts_with(REFUSAL)
 }
 
-/// The condition Accepted after a refusal. Not every "forbidden" is about roles: admission says it too, such
+/// The condition Accepted after a refusal. Not every "forbidden" is about roles: admission returns it too, such
 /// as about a volume whose storage class does not let it grow.
 fn refused(message: String, generation: i64, previous: &[Condition], now: Timestamp) -> Condition {
     let is_about_roles = message.contains("User ") && message.contains(" cannot ");

@@ -27,7 +27,7 @@ pub struct Telemetry {
 }
 
 impl Telemetry {
-    /// Metrics that say nothing yet.
+    /// Metrics that have no values yet.
     ///
     /// # Errors
     /// When two of them have one name.
@@ -102,10 +102,10 @@ impl Telemetry {
         }
     }
 
-    /// The cluster is gone, or the matter of another operator, which then says how it is.
+    /// The cluster is gone, or the matter of another operator, which then reports its state.
     pub fn cluster_forgotten(&self, namespace: &str, cluster: &str) {
         for condition in CLUSTER_CONDITIONS {
-            // An error says that it was not there.
+            // An error means that it was not there.
             let _ = self.conditions.remove_label_values(&[namespace, cluster, condition]);
         }
     }

@@ -100,11 +100,11 @@ pub(crate) async fn follow(applier: &Applier<'_>) {
     }
 }
 
-/// Makes the users of a cluster what their objects say, and removes those whose objects are gone. `cluster` is its namespace, name
+/// Makes the users of a cluster match their objects, and removes those whose objects are gone. `cluster` is its namespace, name
 /// and id.
 ///
 /// # Errors
-/// When the API server or the cluster does not answer. What concerns a single user is in its status.
+/// When the API server or the cluster does not respond. What concerns a single user is in its status.
 pub async fn follow_users(
     context: &Context,
     cluster: (&str, &str, &str),

@@ -7,7 +7,7 @@ use kube::api::{Api, ListParams};
 
 /// Characters of a container's last output in the status.
 const MESSAGE_CHARS_MAX: usize = 400;
-/// Kubernetes says no more while it prepares a container; what fails then is only in Events.
+/// Kubernetes reports no more while it prepares a container; what fails then is only in Events.
 const IN_PREPARATION: [&str; 2] = ["ContainerCreating", "PodInitializing"];
 
 /// Whether Kubernetes only reports that it prepares the Pod, as for each new one.
@@ -28,8 +28,8 @@ pub(crate) fn waiting_reason(pod: &Pod) -> Option<String> {
     first.chain(then).find_map(why_waiting)
 }
 
-/// As [`waiting_reason`], with what Kubernetes says in an Event while it prepares the Pod, such as about a volume that is not
-/// there.
+/// As [`waiting_reason`], with what Kubernetes reports in an Event while it prepares the Pod, such as about a volume that is
+/// not there.
 pub(crate) async fn whole_waiting_reason(client: &Client, pod: &Pod) -> Option<String> {
     let reason = waiting_reason(pod)?;
     if !is_in_preparation(&reason) {
@@ -77,7 +77,7 @@ where
         of_series.max(last).max(first)
     };
     let all = found.ok()?.items.into_iter();
-    // A Pod says itself whether it has a node. This is from before it had one.
+    // A Pod shows itself whether it has a node. This is from before it had one.
     let newest =
         all.filter(|event| event.reason.as_deref() != Some("FailedScheduling")).max_by_key(time)?;
     newest.note

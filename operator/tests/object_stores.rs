@@ -3,7 +3,7 @@
 //!
 //! `make e2e-object-stores` runs it; `tests/kubernetes/install-stores.sh` installs the servers once: versitygw for
 //! S3, which checks signatures as Amazon does, and azurite for Azure. There is none for Google Cloud Storage:
-//! fake-gcs-server does not know the part of its protocol with which objects are written.
+//! fake-gcs-server does not implement the part of its protocol with which objects are written.
 
 #![allow(missing_docs)]
 #![allow(clippy::unwrap_used, reason = "in a test an unwrap is an assertion")]
@@ -119,7 +119,7 @@ impl Work<'_> {
     }
 }
 
-/// A member with small and large values; what a list of its keys says.
+/// A member with small and large values; the result of a list of its keys.
 async fn filled() -> (Member, Vec<String>) {
     let member = Member::start(subject()).await;
     let client = member.client();

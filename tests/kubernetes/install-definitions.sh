@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Makes the definitions of the kinds of cert-manager and of the Prometheus operator that ours knows, once, from the Go
+# Makes the definitions of the kinds of cert-manager and of the Prometheus operator that ours uses, once, from the Go
 # types that these projects publish as modules, with the tool of Kubernetes for that. Prints the folder with the files
 # as its last line.
 set -euo pipefail

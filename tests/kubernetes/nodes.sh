@@ -2,7 +2,7 @@
 # A user's first minute on a real Kubernetes, and then everything that may happen to a cluster: a control plane on
 # MetaStore, three nodes that run containers, images of the programs in this tree, the operator installed by helm,
 # and a cluster of three members applied with kubectl. While it is scaled, rolled, drained, killed, wiped and cut off,
-# a Pod with etcd's own Go client writes and reads all the time through its Service, and records every answer. At the
+# a Pod with etcd's own Go client writes and reads all the time through its Service, and records every response. At the
 # end no acknowledged write may be lost, the history must be linearizable, and no call of the operator forbidden.
 #
 # The namespace of the clusters is a strict one: it has a ResourceQuota, enforces Pod Security `restricted` and NetworkPolicies, and its
@@ -15,7 +15,7 @@
 #   PARTS=misbehaviour MINUTES=60      faults of owners, clouds and nodes at random; not among the usual parts. SEED=N repeats them
 #   PATIENCE=2                         a factor for everything that is waited for, on a busy machine
 #
-# It needs root, namespaces and cgroups of its own; what is missing is said. `make e2e-nodes`.
+# It needs root, namespaces and cgroups of its own; what is missing is reported. `make e2e-nodes`.
 set -euo pipefail
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
@@ -57,7 +57,7 @@ finish() {
 }
 trap finish EXIT
 
-# step NAME COMMAND…: says how long it took.
+# step NAME COMMAND…: prints how long it took.
 step() {
     local name=$1 start=$SECONDS status
     shift
@@ -266,7 +266,7 @@ are_at_work() { kubectl logs "$1" | grep READY; }
 stop_clients() {
     local record=$1
     kubectl delete pod "$record" --wait=false
-    # Only what its own end says tells why a record has no end.
+    # Only its own last output tells why a record has no end.
     kubectl logs "$record" --follow >"$work/$record.log" 2>&1 || true
     kubectl wait --for=delete "pod/$record" --timeout="${limit_seconds}s"
     check-history "$CLUSTER_DIR/$record.jsonl" "$work/$record.phases" >"$work/$record.verdict" 2>&1 || {

@@ -142,7 +142,7 @@ impl Client {
         Ok(self.maintenance.clone().status(pb::StatusRequest::default()).await?.into_inner())
     }
 
-    /// The members, as the leader knows them.
+    /// The members, as the leader lists them.
     pub async fn members(&self) -> Result<Vec<pb::Member>, Status> {
         let request = pb::MemberListRequest { linearizable: true };
         Ok(self.cluster.clone().member_list(request).await?.into_inner().members)

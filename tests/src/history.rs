@@ -1,14 +1,14 @@
 //! Records the observations of clients, and checks whether a correct store could have caused them.
 //!
 //! A history is complete when it has the operations of all clients, and the events of the store's
-//! whole life, read afterwards. Values are unique, so the events tell of each write whose answer
+//! whole life, read afterwards. Values are unique, so the events tell of each write whose response
 //! was lost whether it happened. Checked are:
 //!
 //! * [`History::check_operations`]: nothing acknowledged is lost, nothing is invented or done
 //!   twice, revisions follow real time, each key is linearizable (porcupine).
 //! * [`History::check_watches`]: the nine guarantees of watches.
 //!
-//! Knows no network and no clock, so that simulations use it too.
+//! Uses no network and no clock, so that simulations use it too.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -39,22 +39,22 @@ pub struct Recorded {
     pub client: u32,
     /// When it was sent.
     pub call: i64,
-    /// When the answer was here.
+    /// When the response was here.
     pub end: i64,
     /// Its key.
     pub key: String,
-    /// The operation and its answer.
+    /// The operation and its response.
     pub action: Action,
 }
 
-/// An operation and its answer. Writes have no answer when it was lost: they may have happened.
+/// An operation and its response. Writes have no response when it was lost: they may have happened.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Action {
-    /// Put; the revision is the answer.
+    /// Put; the revision is the response.
     Put {
         /// The written value.
         value: Value,
-        /// The answer's revision.
+        /// The response's revision.
         revision: Option<i64>,
     },
     /// Txn that puts if the key's mod revision is the expected one.
@@ -63,12 +63,12 @@ pub enum Action {
         expected: i64,
         /// The value to write.
         value: Value,
-        /// The answer: succeeded, and the revision.
+        /// The response: succeeded, and the revision.
         answer: Option<(bool, i64)>,
     },
-    /// DeleteRange; the answer is whether there was a key, and the revision.
+    /// DeleteRange; the response is whether there was a key, and the revision.
     Delete {
-        /// The answer.
+        /// The response.
         answer: Option<(bool, i64)>,
     },
     /// Linearizable Range.
@@ -89,7 +89,7 @@ pub struct Change {
     pub key: String,
     /// The new value; `None` for a delete.
     pub value: Option<Value>,
-    /// Says that the key did not exist before.
+    /// Means that the key did not exist before.
     pub created: bool,
     /// The value before, as a watch with `prev_kv` told it.
     pub previous: Option<Value>,
@@ -247,7 +247,7 @@ impl History {
         for operation in &self.operations {
             let mut action = operation.action.clone();
             let mut end = operation.end;
-            // A write without an answer took effect at some time after its call, if at all.
+            // A write without a response took effect at some time after its call, if at all.
             match &mut action {
                 Action::Put { value, revision } if revision.is_none() => {
                     let Some(change) = happened.get(value) else {
@@ -322,7 +322,7 @@ impl History {
         let mut last = 0;
         for response in &watch.responses {
             if response.changes.is_empty() {
-                // Bookmarkable: a progress notification says that everything up to it was sent.
+                // Bookmarkable: a progress notification means that everything up to it was sent.
                 if let Some((missing, _)) = wanted.peek()
                     && missing.revision <= response.revision
                 {
@@ -376,7 +376,7 @@ impl History {
     }
 }
 
-/// The revision that an answer names, and whether it was that of an own change.
+/// The revision that a response names, and whether it was that of an own change.
 fn with_revision(operation: &Recorded) -> Option<(&Recorded, i64, bool)> {
     match operation.action {
         Action::Put { revision, .. } => revision.map(|revision| (operation, revision, true)),

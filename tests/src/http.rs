@@ -4,10 +4,10 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-/// Longest wait for a byte of an answer.
+/// Longest wait for a byte of a response.
 const READ_LIMIT: Duration = Duration::from_secs(60);
 
-/// An answer.
+/// A response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HttpAnswer {
     /// The status code.
@@ -33,7 +33,7 @@ impl HttpAnswer {
 /// GET of a path at `host:port`.
 ///
 /// # Panics
-/// When there is no answer.
+/// When there is no response.
 pub fn get(address: &str, path: &str) -> HttpAnswer {
     request(address, "GET", path, "")
 }
@@ -41,7 +41,7 @@ pub fn get(address: &str, path: &str) -> HttpAnswer {
 /// A request with a body.
 ///
 /// # Panics
-/// When there is no answer.
+/// When there is no response.
 pub fn request(address: &str, method: &str, path: &str, body: &str) -> HttpAnswer {
     let mut stream = TcpStream::connect(address).expect("a server listens");
     stream.set_read_timeout(Some(crate::deadline(READ_LIMIT))).expect("a limit above 0");

@@ -26,7 +26,7 @@ pub const PREFIX: &str = "load/";
 const CALL_LIMIT: Duration = Duration::from_millis(1500);
 /// After a failed call, before the next member is asked.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
-/// A store that lives again answers within this time.
+/// A store that lives again responds within this time.
 const RECOVERY_LIMIT: Duration = Duration::from_secs(30);
 /// How often a watcher asks for progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
@@ -86,7 +86,8 @@ impl Load {
         Self::start_beside(endpoints.clone(), endpoints, options)
     }
 
-    /// As [`start`](Self::start), with the watchers somewhere else: they need answers about their progress.
+    /// As [`start`](Self::start), with the watchers somewhere else: they need responses about their
+    /// progress.
     pub fn start_beside(
         endpoints: Vec<String>,
         watched: Vec<String>,

@@ -20,7 +20,7 @@ use crate::{exposition, http};
 const START_LIMIT: Duration = Duration::from_secs(30);
 /// etcd promises to stop in 1.5 s; the rest is for a loaded machine.
 const STOP_LIMIT: Duration = Duration::from_secs(15);
-/// The log line that says that clients are served.
+/// The log line that reports that clients are served.
 const READY_TEXT: &str = "ready to serve client requests";
 /// Lines of a member's log that a failing test shows.
 const SHOWN_LOG_LINES: usize = 80;
@@ -69,7 +69,7 @@ pub struct MemberBuilder {
 }
 
 impl MemberBuilder {
-    /// A member of a cluster of one, with free ports and an empty data folder.
+    /// A member of a cluster of one, with free ports and an empty data directory.
     pub fn new(program: Program) -> Self {
         let folder = Arc::new(
             tempfile::Builder::new()
@@ -150,20 +150,20 @@ impl MemberBuilder {
         self
     }
 
-    /// Uses this data folder instead of an own one.
+    /// Uses this data directory instead of an own one.
     pub fn data_folder(mut self, folder: &Path) -> Self {
         self.data_folder = folder.to_owned();
         self
     }
 
-    /// Uses these ports instead of free ones: the members in a data folder from elsewhere know each
-    /// other by them.
+    /// Uses these ports instead of free ones: the members in a data directory from elsewhere
+    /// address each other by them.
     pub fn ports(mut self, client: u16, peer: u16) -> Self {
         (self.client_port, self.peer_port) = (client, peer);
         self
     }
 
-    /// Uses another data folder beside the first one.
+    /// Uses another data directory beside the first one.
     pub fn data_folder_name(mut self, name: &str) -> Self {
         self.data_folder = self.folder.path().join(name);
         self
@@ -317,7 +317,7 @@ impl Member {
         self.builder.client_address()
     }
 
-    /// Its data folder.
+    /// Its data directory.
     pub fn data_folder(&self) -> &Path {
         &self.builder.data_folder
     }

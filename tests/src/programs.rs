@@ -105,7 +105,7 @@ pub fn strace() -> PathBuf {
 }
 
 /// Path of the browser's driver, which `tests/tools/install-browser.sh` finds or installs on first use. `None`: it
-/// cannot be installed here, and the script has said why.
+/// cannot be installed here, and the script has printed why.
 pub fn browser_driver() -> Option<PathBuf> {
     static DRIVER: OnceLock<Option<PathBuf>> = OnceLock::new();
     let install = || {
@@ -136,7 +136,7 @@ fn installed_by(script: &str) -> PathBuf {
 ///
 /// Cargo does not build another package's program for a test, so `make test` runs
 /// `cargo build -p metastore-server --bins` first. Without the program the tests fail with this
-/// advice; with one that is older than its sources they go on and say so, because a stale program
+/// advice; with one that is older than its sources they go on and warn, because a stale program
 /// is what one wants when a comparison is under way. `METASTORE_BIN` names another program.
 fn metastore() -> &'static Path {
     static PROGRAM: OnceLock<PathBuf> = OnceLock::new();

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
-/// Longest wait for an answer or a line of one.
+/// Longest wait for a response or a line of one.
 const ANSWER_LIMIT: Duration = Duration::from_secs(20);
 
 /// One request.
@@ -61,7 +61,7 @@ impl HttpRequest {
         head + "\r\n"
     }
 
-    /// Sends it to `host:port` and reads the head of the answer.
+    /// Sends it to `host:port` and reads the head of the response.
     pub async fn open(&self, address: &str) -> HttpStream {
         let mut stream = TcpStream::connect(address).await.expect("it listens");
         stream.write_all(self.head(address).as_bytes()).await.expect("it reads the head");
@@ -88,7 +88,7 @@ impl HttpRequest {
         HttpStream { status, headers, reader, pending: Vec::new() }
     }
 
-    /// Sends it and reads the whole answer.
+    /// Sends it and reads the whole response.
     pub async fn send(&self, address: &str) -> HttpAnswer {
         let mut stream = self.open(address).await;
         let body = stream.rest(self.method == "HEAD").await;
@@ -105,7 +105,7 @@ async fn read_line(reader: &mut BufReader<TcpStream>) -> String {
     String::from_utf8_lossy(&line).into_owned()
 }
 
-/// A whole answer.
+/// A whole response.
 #[derive(Clone, Debug)]
 pub struct HttpAnswer {
     /// Status.
@@ -141,7 +141,7 @@ fn find<'a>(headers: &'a [(String, String)], name: &str) -> Option<&'a str> {
     headers.iter().find(|(other, _)| other == name).map(|(_, value)| value.as_str())
 }
 
-/// An answer that is still coming.
+/// A response that is still coming.
 #[derive(Debug)]
 pub struct HttpStream {
     /// Status.

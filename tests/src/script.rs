@@ -29,7 +29,7 @@
 //! * RANGE: `a` one key, `a..b` from a below b, `a..` from a on, `a*` a prefix, `*` everything.
 //! * KEY, VALUE: text; `''` is empty, `\xHH` one byte, `a~N` N times the letter a.
 //! * R: a revision; `@+2` is two after the revision at which the script began. ID: a number, or
-//!   `self` for the answering member.
+//!   `self` for the responding member.
 
 use bytes::Bytes;
 use metastore_proto::etcdserverpb as pb;
@@ -40,7 +40,7 @@ use pb::request_op::Request;
 pub struct Symbols {
     /// Revision at which the script began: `@`.
     pub base: i64,
-    /// Id of the answering member: `self`.
+    /// Id of the responding member: `self`.
     pub member: u64,
 }
 

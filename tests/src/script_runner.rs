@@ -1,4 +1,4 @@
-//! Runs scripts on several stores at once and compares every answer with the first one's.
+//! Runs scripts on several stores at once and compares every response with the first one's.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -27,7 +27,7 @@ use crate::script::{Step, Symbols, parse, split};
 const QUIET: Duration = Duration::from_millis(150);
 /// Stores whose watch streams have not become equal by then differ.
 const SETTLE_LIMIT: Duration = Duration::from_secs(5);
-/// Longest wait for any answer.
+/// Longest wait for any response.
 const ANSWER_LIMIT: Duration = Duration::from_secs(15);
 /// Values longer than this are shown by length and checksum.
 const SHOWN_VALUE_BYTES: usize = 40;
@@ -44,16 +44,16 @@ pub struct Store {
     streams: BTreeMap<String, WatchStream>,
 }
 
-/// A step whose answer was not that of the first store.
+/// A step whose response was not that of the first store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Difference {
     /// The steps up to and including the one that differed.
     pub script: String,
     /// The step.
     pub step: String,
-    /// The first store's name and answer.
+    /// The first store's name and response.
     pub expected: (String, String),
-    /// The other store's name and answer.
+    /// The other store's name and response.
     pub got: (String, String),
 }
 
@@ -66,7 +66,7 @@ impl std::fmt::Display for Difference {
     }
 }
 
-/// Runs `script` on all stores, which must have equal histories, and compares each answer.
+/// Runs `script` on all stores, which must have equal histories, and compares each response.
 ///
 /// Begins by deleting all keys and leases, and ends by comparing the watch streams and HashKV.
 ///
@@ -107,8 +107,8 @@ pub async fn compare(stores: &mut [Store], script: &str) -> Result<(), Box<Diffe
     check(stores, &done, "(final hashkv 0)", &hashes)
 }
 
-/// Whether the answer to a step depends on how far the watchers have come: etcd catches up in a loop
-/// of 100 ms, so a watcher that is cancelled before saw nothing of its history.
+/// Whether the response to a step depends on how far the watchers have come: etcd catches up in a
+/// loop of 100 ms, so a watcher that is cancelled before saw nothing of its history.
 fn depends_on_what_watchers_saw(step: &str) -> bool {
     ["settle", "compact", "cancel", "progress"].iter().any(|verb| step.starts_with(verb))
 }
@@ -185,7 +185,7 @@ impl Store {
         Ok(crate::client::revision(answer.into_inner().header))
     }
 
-    /// Sends one request and describes its answer.
+    /// Sends one request and describes its response.
     async fn execute(&mut self, step: Step) -> String {
         let mut client = self.client.clone();
         match step {
@@ -302,7 +302,7 @@ impl Store {
         }
     }
 
-    /// Creates a watcher and waits for the answer, so that later steps come after it.
+    /// Creates a watcher and waits for the response, so that later steps come after it.
     async fn watch(&mut self, stream: String, request: pb::WatchCreateRequest) -> String {
         if !self.streams.contains_key(&stream) {
             let opened = WatchStream::open(self.client.clone());
@@ -318,13 +318,13 @@ impl Store {
         }
     }
 
-    /// Sends a request that may have no answer; gives the answer time to arrive.
+    /// Sends a request that may have no response; gives the response time to arrive.
     async fn send_and_wait(&self, stream: &str, request: RequestUnion) -> String {
         let stream = &self.streams[stream];
         let before = stream.count(<[_]>::len);
         stream.send(request);
         stream.wait(|log| log.len() > before, QUIET).await;
-        // The answer is compared with the streams.
+        // The response is compared with the streams.
         String::new()
     }
 
@@ -632,7 +632,7 @@ fn time_to_live(answer: pb::LeaseTimeToLiveResponse) -> String {
 }
 
 async fn keep_alive(mut client: Client, request: pb::LeaseKeepAliveRequest) -> String {
-    // The request stream stays open until the answer is here.
+    // The request stream stays open until the response is here.
     let (sender, receiver) = mpsc::unbounded_channel();
     let _ = sender.send(request);
     let answer = match client.lease.lease_keep_alive(UnboundedReceiverStream::new(receiver)).await {

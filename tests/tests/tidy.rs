@@ -88,7 +88,7 @@ const ALLOWED_ARROWS: &[(&str, &str)] = &[
     ("watch", "proto revision-model store"),
     ("lease", ""),
     ("auth", "proto store"),
-    // Agreement: knows no keys.
+    // Agreement: has no keys.
     ("raft-log", ""),
     ("consensus", "proto raft-log"),
     // Tools.
@@ -104,7 +104,7 @@ const ALLOWED_ARROWS: &[(&str, &str)] = &[
         "member",
         "proto telemetry store watch auth raft-log consensus network data-directory replication keyspace",
     ),
-    // From a connection to an answer.
+    // From a connection to a response.
     ("grpc", "proto telemetry network"),
     // The client of a cluster, and how this one takes the place of another.
     ("client", "proto network grpc"),

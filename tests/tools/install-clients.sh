@@ -5,7 +5,7 @@
 # libraries: `run-python smoke_aetcd.py host:port`, `run-node smoke.js host:port`, `run-java Smoke host:port`,
 # and `rust-example`, which is examples/rust.
 #
-# Where a language itself is missing, its Debian packages are installed, and the script says so.
+# Where a language itself is missing, its Debian packages are installed, and the script reports it.
 set -euo pipefail
 
 PROTOC_PACKAGE_VERSION=1.85.1

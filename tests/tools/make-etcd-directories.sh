@@ -5,13 +5,13 @@
 # The packed directories are in the repository, because building the programs costs minutes. So this
 # script runs by hand, when a state is missing: `tests/tools/make-etcd-directories.sh [STATE]...`
 #
-# A state is a cluster that was killed. What the real etcd says about it stands beside its directories,
+# A state is a cluster that was killed. What the real etcd returns about it stands beside its directories,
 # in answers/: the same program was started on a copy of them and asked.
 set -euo pipefail
 
 # 3.5.1 to 3.5.19 forget changes of members in their database.
 declare -A VERSIONS=([3.4]=3.4.13 [3.5]=3.5.15 [3.6]=3.6.5)
-# 3.4 has no tags that Go modules know. This is 3.4.13.
+# 3.4 has no tags that Go modules accept. This is 3.4.13.
 MODULE_3_4=v0.5.0-alpha.5.0.20200910180754-dd1b699fc489
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
@@ -237,7 +237,7 @@ has_version() { curl --silent "$(client 0)/version" | grep -q "\"etcdcluster\":\
 
 # ---------------------------------------------------------------------------------------------
 
-# ask MINOR: starts the members anew on a copy of their directories, and writes down what they say.
+# ask MINOR: starts the members anew on a copy of their directories, and writes down what they return.
 ask() {
   local number id original=$data
   data=$work/copy

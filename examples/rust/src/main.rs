@@ -68,7 +68,8 @@ async fn main() -> Result<(), Error> {
     Ok(())
 }
 
-/// Follows the keys from a revision on until one is white. Where the history is compacted already, says up to where.
+/// Follows the keys from a revision on until one is white. Where the history is compacted already, prints up to
+/// where.
 async fn follow(client: &mut Client, revision: i64) -> Result<Option<i64>, Error> {
     let options = WatchOptions::new()
         .with_prefix()

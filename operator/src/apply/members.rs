@@ -154,7 +154,7 @@ impl Applier<'_> {
         name: &str,
         deletes_claim: bool,
     ) -> anyhow::Result<()> {
-        // The claim first: after a crash the StatefulSet still says that something is left to do.
+        // The claim first: after a crash the StatefulSet still shows that something is left to do.
         self.retire_claim(name, deletes_claim).await?;
         ignore_missing(self.api::<ConfigMap>().delete(name, &DeleteParams::default()).await)?;
         let parameters = DeleteParams {
@@ -178,7 +178,7 @@ impl Applier<'_> {
     }
 
     pub(crate) async fn grow_claim(&self, name: &str, bytes: u64) -> anyhow::Result<()> {
-        // As the spec writes it, where it says the same.
+        // As the spec writes it, where the value is the same.
         let size = &self.cluster.spec.storage.size;
         let size = if size.units() == Some(bytes) {
             size.0.clone()

@@ -116,7 +116,7 @@ pub(crate) async fn seed_restore(
     })))
 }
 
-/// The artifact that is named, by its backup or by itself. The inner error says, in words, why there is none.
+/// The artifact that is named, by its backup or by itself. The inner error explains why there is none.
 pub(crate) async fn artifact(
     context: &Context,
     namespace: &str,

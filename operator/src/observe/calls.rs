@@ -29,7 +29,7 @@ pub(crate) fn clients_of(
                 true => format!("[{address}]"),
                 false => address,
             };
-            // A member that has not restarted yet speaks what its own configuration says; TLS where it can.
+            // A member that has not restarted yet uses the protocol of its own configuration; TLS where it can.
             let is_encrypted = maps
                 .get(&member.name)
                 .and_then(|map| map.data.as_ref()?.get(CONFIG_FILE))
@@ -52,7 +52,7 @@ pub(crate) async fn log_in(
     clients: &mut BTreeMap<String, MemberClient>,
 ) -> (Option<bool>, Login) {
     let Passwords { operator, wanted, given, root_secret_version: _ } = passwords;
-    // Without any password the answer still says whether authentication is on.
+    // Without any password the response still shows whether authentication is on.
     let is_unknown = operator.is_none() && wanted.is_none();
     let none = (is_unknown && cluster.spec.auth.enabled).then(String::new);
     let as_operator = match wanted.is_some() && wanted != given {
@@ -108,12 +108,12 @@ pub(crate) async fn probe(
     }
 }
 
-/// The cluster's own list and its alarms, from the first member that can say.
+/// The cluster's own list and its alarms, from the first member that can return them.
 pub(crate) async fn ask_cluster(
     members: &[MemberObservation],
     clients: &BTreeMap<String, MemberClient>,
 ) -> (Option<Vec<metastore_operator_core::ListedMember>>, Vec<metastore_operator_core::Alarm>) {
-    // Voters first: a learner refuses such questions.
+    // Voters first: a learner refuses such requests.
     let mut askable: Vec<_> = members
         .iter()
         .filter_map(|member| Some((member.probe.answer()?, clients.get(&member.name)?)))

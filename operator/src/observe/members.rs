@@ -151,7 +151,7 @@ fn first_start(pod: &Pod) -> Option<Timestamp> {
     (server.restart_count == 0).then_some(started_at)
 }
 
-/// A kubelet says at once that it has a Pod, and ends it in the time that it is given; the time of a deletion has
+/// A kubelet reports at once that it has a Pod, and ends it in the time that it is given; the time of a deletion has
 /// the grace period in it. Told from the Pod alone: the operator may not look at nodes.
 fn unattended_since(pod: &Pod) -> Option<Timestamp> {
     if let Some(end) = &pod.metadata.deletion_timestamp {

@@ -53,7 +53,7 @@ pub(crate) async fn stale_objects(
     let mut foreign = Vec::new();
     let wanted = wanted_objects(context, cluster, seen);
     let unwanted = unwanted_objects(context, cluster, seen);
-    // All at once: an API server answers one after the other in milliseconds each.
+    // All at once: an API server responds one after the other in milliseconds each.
     let find = |object| kubernetes::find(&context.client, object);
     let (found, found_unwanted) = tokio::try_join!(
         try_join_all(wanted.iter().map(find)),

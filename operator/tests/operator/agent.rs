@@ -14,7 +14,7 @@ use prost::Message;
 
 const SHORT_SILENCE: Duration = Duration::from_millis(300);
 
-/// A member that sends a part of a snapshot, and then ends the connection or says nothing any more.
+/// A member that sends a part of a snapshot, and then ends the connection or sends nothing any more.
 async fn member(ends: bool) -> MemberClient {
     let answer = move || async move {
         let part = SnapshotResponse {
@@ -51,7 +51,7 @@ fn hashes_are_compared_only_at_the_same_compaction() {
     };
     assert!(outcome(7, 3).unwrap().contains("is that of the live data"));
     assert!(outcome(8, 3).unwrap_err().contains("the data differs"));
-    // A kube-apiserver compacts every five minutes, also between the snapshot and the question for its hash.
+    // A kube-apiserver compacts every five minutes, also between the snapshot and the request for its hash.
     assert!(outcome(8, 4).unwrap().contains("was compacted"));
 }
 

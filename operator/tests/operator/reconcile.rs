@@ -56,7 +56,7 @@ struct World {
     webhook: Option<(&'static str, Value)>,
     /// A container of a service mesh keeps the Pods of Jobs running.
     has_sidecars: bool,
-    /// Members take for ever to answer this call.
+    /// Members take for ever to respond to this call.
     slow_method: Option<&'static str>,
 }
 
@@ -84,7 +84,7 @@ struct Server {
     /// A member or the operator has died.
     death: Notify,
     looks: AtomicU64,
-    /// A Pod says something else with each look.
+    /// A Pod reports something else with each look.
     is_restless: bool,
     /// StatefulSets get Pods, and these members.
     has_members: bool,
@@ -380,7 +380,7 @@ fn failure(code: u16) -> Response {
     (StatusCode::from_u16(code).unwrap(), axum::Json(status)).into_response()
 }
 
-/// The connection ends in the middle of the answer.
+/// The connection ends in the middle of the response.
 fn cut() -> Response {
     let error = std::io::Error::other("cut");
     let body = futures::stream::iter([Ok(axum::body::Bytes::from("{")), Err(error)]);
@@ -419,7 +419,7 @@ async fn answer(server: &Arc<Server>, request: Request) -> Response {
     if let Some(change) = change
         && server.is_deadly_change(change)
     {
-        // The caller gets no answer.
+        // The caller gets no response.
         std::future::pending::<()>().await;
     }
     or_missing(object)
@@ -434,7 +434,7 @@ struct Stage {
     url: String,
 }
 
-/// An operator that knows this version of the server.
+/// An operator that supports this version of the server.
 async fn operator(version: &str, client: kube::Client, client_port: u16) -> Context {
     operator_of("a", version, client, client_port).await
 }

@@ -1,4 +1,4 @@
-//! The parts of a member, made as the options say. The simulated cluster of the tests is made of the same parts.
+//! The parts of a member, made from the options. The simulated cluster of the tests is made of the same parts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +33,7 @@ pub fn receive_bytes_max(config: &Config) -> usize {
     config.max_request_bytes + GRPC_OVERHEAD_BYTES
 }
 
-/// Where the data lives, as the data directory says it.
+/// Where the data lives, as the data directory records it.
 pub fn engine_kind(config: &Config) -> EngineKind {
     match config.engine {
         Engine::RocksDb => EngineKind::RocksDb,

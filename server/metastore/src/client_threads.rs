@@ -41,7 +41,7 @@ pub struct ClientThreads {
 }
 
 impl ClientThreads {
-    /// Starts `count` threads that answer by `routes`.
+    /// Starts `count` threads that respond by `routes`.
     ///
     /// # Errors
     /// When the operating system gives no more threads.
@@ -72,7 +72,7 @@ impl ClientThreads {
         Ok(Self { connections, serving })
     }
 
-    /// Tells all clients to leave, and waits until they have the answers to what they had asked.
+    /// Tells all clients to leave, and waits until they have the responses to what they had asked.
     pub async fn drain(&self) {
         self.serving.drain().await;
     }

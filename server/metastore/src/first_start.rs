@@ -168,7 +168,7 @@ async fn refuse_if_bootstrapped(
     if questions.is_empty() {
         return Ok(());
     }
-    // The first answer counts. In a new cluster no member can answer yet.
+    // The first response counts. In a new cluster no member can respond yet.
     let Ok(((_, members), _)) = select_ok(questions).await else {
         return Ok(());
     };
@@ -359,7 +359,7 @@ async fn fetch_version(dialer: &PeerDialer, member: &HttpMember) -> Option<Versi
     }
 }
 
-/// The response at this path of the member's first peer URL that answers.
+/// The response at this path of the member's first peer URL that responds.
 async fn fetch_from(dialer: &PeerDialer, member: &HttpMember, path: &str) -> Option<String> {
     for peer_url in &member.peer_urls {
         match fetch(dialer, peer_url, path).await {

@@ -1,4 +1,4 @@
-//! Another cluster that this one follows, as the options say it.
+//! Another cluster that this one follows, as the options describe it.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -20,18 +20,18 @@ use crate::client_threads::ClientThreads;
 use crate::listeners::ClientSocket;
 use crate::run_error::RunError;
 
-/// How long a member of the source may take to answer before another one is asked. With three of them a hanging one costs a
+/// How long a member of the source may take to respond before another one is asked. With three of them a hanging one costs a
 /// request this time once in a while.
 const ENDPOINT_PATIENCE: Duration = Duration::from_secs(3);
 /// How often it is tried whether the source has given an address up.
 const ADDRESS_INTERVAL: Duration = Duration::from_millis(200);
 /// A member of etcd that stops gives its clients up to 7 s.
 const STOP_MAX: Duration = Duration::from_secs(10);
-/// How long a member of the source may take to say that it runs.
+/// How long a member of the source may take to report that it runs.
 const MEMBER_PATIENCE: Duration = Duration::from_secs(1);
 /// How often a member of the source is pinged while it is asked or watched; etcd refuses more than one ping in 5 s.
 const KEEPALIVE_TIME: Duration = Duration::from_secs(10);
-/// How long it may take to answer a ping: as long as a call.
+/// How long it may take to respond to a ping: as long as a call.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The cluster that the options name; `None`: none. Else why it cannot be asked, which matters only while it is followed.
@@ -144,7 +144,7 @@ async fn on_this_machine(endpoints: &[String]) -> Vec<String> {
     }
 }
 
-/// Whether all members answer. False if they are not known.
+/// Whether all members respond. False if they are not known.
 async fn all_run(members: &Result<Vec<Arc<SourceCluster>>, String>) -> bool {
     let Ok(members) = members else { return false };
     let answers = members.iter().map(|member| async {

@@ -1,7 +1,7 @@
 //! The program `metastore`: starts a member, and joins its parts.
 //!
-//! [`start`] has the steps in their order, [`assemble`] makes the parts as the options say, and [`routes`] says which
-//! listener serves which request. After the start nothing is decided here.
+//! [`start`] has the steps in their order, [`assemble`] makes the parts from the options, and [`routes`] decides
+//! which listener serves which request. After the start nothing is decided here.
 
 pub mod assemble;
 mod client_threads;

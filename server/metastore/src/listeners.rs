@@ -75,7 +75,7 @@ fn generate(
     Ok(())
 }
 
-/// Says that a plain URL leaves the certificates unused.
+/// Warns that a plain URL leaves the certificates unused.
 fn warn_of_plain(url: &ListenUrl, settings: &TlsSettings, scheme: &str, field: &str) {
     if url.scheme.is_secure() {
         return;

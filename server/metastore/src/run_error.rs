@@ -35,7 +35,7 @@ pub enum RunError {
     /// Tokens.
     #[error(transparent)]
     Tokens(#[from] TokenOptionsError),
-    /// Other members say that this one was removed, before it served clients.
+    /// Other members report that this one was removed, before it served clients.
     #[error(
         "this member has been permanently removed from its cluster; delete its data directory before you add it again"
     )]

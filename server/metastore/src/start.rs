@@ -431,7 +431,7 @@ fn client_thread_count(config: &Config) -> usize {
 }
 
 /// Serves health and metrics at once, because probes ask a member that is still starting, and the
-/// other endpoints when the member is ready. The returned flag says when that is.
+/// other endpoints when the member is ready. The returned flag shows when that is.
 fn serve(
     config: &Config,
     member: &Arc<Member>,

@@ -18,7 +18,7 @@ use crate::failure::{ExitCode, Failure, status_text};
 use crate::flags::Arguments;
 use crate::terminal;
 
-/// Pause before the endpoints that did not answer are tried again.
+/// Pause before the endpoints that did not respond are tried again.
 const CONNECT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Connection options from the global flags.
@@ -28,9 +28,9 @@ pub struct ClientOptions {
     pub endpoints: Vec<String>,
     /// How long a short command may take.
     pub command_timeout: Duration,
-    /// TLS for endpoints that do not say `http://`. `None`: only those that say `https://` use it.
+    /// TLS for endpoints that do not begin with `http://`. `None`: only those that begin with `https://` use it.
     tls: Option<TlsSettings>,
-    /// The name that certificates must have, whatever the endpoints say.
+    /// The name that certificates must have, regardless of the endpoints.
     server_name: Option<String>,
     /// Everything else about connections.
     pub dial: DialOptions,
@@ -201,10 +201,10 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connects to the first endpoint that answers, and authenticates there.
+    /// Connects to the first endpoint that responds, and authenticates there.
     ///
     /// # Errors
-    /// No endpoint answers within the dial timeout, or the password is wrong.
+    /// No endpoint responds within the dial timeout, or the password is wrong.
     pub async fn connect(options: &ClientOptions) -> Result<Self, Failure> {
         if options.endpoints.is_empty() {
             return Err(Failure::arguments("no endpoint is given"));

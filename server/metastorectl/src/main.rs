@@ -1,7 +1,7 @@
 //! metastorectl: the command line client of MetaStore and etcd.
 //!
 //! Owns the commands, flags and forms of output of etcd's etcdctl 3.7, so that scripts need only another
-//! name. Knows nothing of the server but its API.
+//! name. Uses nothing of the server but its API.
 //!
 //! ```text
 //! arguments ─► flags ─► commands ─► client ─► server

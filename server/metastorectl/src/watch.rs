@@ -22,7 +22,7 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// A watch that is opened when its first answer is asked for.
+    /// A watch that is opened when its first response is asked for.
     pub fn new(client: &Client, create: pb::WatchCreateRequest) -> Self {
         Self {
             cluster: client.endpoints.clone(),
@@ -33,7 +33,7 @@ impl Watch {
         }
     }
 
-    /// The next answer; nothing after a cancellation.
+    /// The next response; nothing after a cancellation.
     ///
     /// # Errors
     /// Those that another member would give as well.
@@ -74,7 +74,7 @@ impl Watch {
         answers.next().await
     }
 
-    /// Remembers where to go on; whether the caller has not seen such an answer yet.
+    /// Remembers where to go on; whether the caller has not seen such a response yet.
     fn note(&mut self, answer: &pb::WatchResponse) -> bool {
         let revision = answer.header.as_ref().map_or(0, |header| header.revision);
         if answer.created && !answer.canceled {

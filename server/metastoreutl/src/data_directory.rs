@@ -79,7 +79,7 @@ impl OpenDirectory {
         end.saturating_sub(next)
     }
 
-    /// Says that the store is not the whole truth.
+    /// Warns that the store is not complete.
     pub fn warn_about_unapplied(&self) {
         let entries = self.unapplied();
         if entries > 0 {

@@ -12,16 +12,16 @@ use tokio::net::TcpStream;
 
 /// Receive window of one stream and of one connection.
 ///
-/// Larger than any answer the benchmark asks for, so that a list is never slowed by the client.
+/// Larger than any response the benchmark asks for, so that a list is never slowed by the client.
 const WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 
 /// Length of the prefix of a gRPC message: one flag byte and the length.
 const FRAME_PREFIX_BYTES: usize = 5;
 
-/// Why a call brought no answer.
+/// Why a call brought no response.
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
-    /// The server answered with a status other than OK.
+    /// The server responded with a status other than OK.
     #[error("status {code}: {message}")]
     Status {
         /// The numeric gRPC status.
@@ -35,7 +35,7 @@ pub enum CallError {
     /// No connection could be made.
     #[error("connect: {0}")]
     Connect(#[from] std::io::Error),
-    /// The answer is not what the request must bring (too short, not decodable, missing).
+    /// The response is not what the request must bring (too short, not decodable, missing).
     #[error("unexpected answer: {0}")]
     Unexpected(String),
 }
@@ -141,7 +141,7 @@ impl Connection {
         Ok(whole.split_off(FRAME_PREFIX_BYTES))
     }
 
-    /// A call with a streamed answer. Returns how many bytes its messages had together.
+    /// A call with a streamed response. Returns how many bytes its messages had together.
     ///
     /// # Errors
     /// As [`Connection::call`].
@@ -166,7 +166,7 @@ impl Connection {
     /// One unary call, encoded and decoded. For set-up, not for load.
     ///
     /// # Errors
-    /// As [`Connection::call`], and when the answer does not decode.
+    /// As [`Connection::call`], and when the response does not decode.
     pub async fn unary<Answer: Message + Default>(
         &mut self,
         method: &str,
@@ -187,7 +187,7 @@ impl Connection {
         let (response, mut sender) = self.open(&method).await?;
         sender.send_data(first, false)?;
         let (head, receiver) = response.await?.into_parts();
-        // Trailers-only answers carry the status in the head.
+        // Trailers-only responses carry the status in the head.
         if head.headers.contains_key("grpc-status") {
             check_status(&head.headers)?;
         }

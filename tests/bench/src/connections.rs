@@ -25,7 +25,7 @@ const WATCHES: usize = 2;
 const REST: Duration = Duration::from_secs(10);
 /// A client that has lost its connection waits so long before it connects again.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
-/// Patience with everything that all clients do together.
+/// Timeout for everything that all clients do together.
 const DEADLINE: Duration = Duration::from_secs(120);
 /// How often it is looked whether they have done it; bounds the error of the times.
 const LOOK_INTERVAL: Duration = Duration::from_millis(1);

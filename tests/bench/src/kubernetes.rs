@@ -31,7 +31,7 @@ const QUIET_DURATION: Duration = Duration::from_secs(10);
 /// The longest that a write without a leader is waited for before it is sent again.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Median time of a consistent list that an API server answers from its cache: it reads the present revision, and waits
+/// Median time of a consistent list that an API server serves from its cache: it reads the present revision, and waits
 /// until its watch has come that far.
 ///
 /// # Errors
@@ -61,7 +61,7 @@ pub async fn consistent_list(endpoint: &str) -> Result<Duration, CallError> {
             let receive = watch.receive(|message| {
                 let response = WatchResponse::decode(message).unwrap_or_default();
                 let revision = response.header.map_or(0, |header| header.revision);
-                // The answer to the create request says nothing about events.
+                // The response to the create request shows nothing about events.
                 if !response.created {
                     seen = revision.max(seen);
                 }

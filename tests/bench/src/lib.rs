@@ -15,8 +15,8 @@
 //!
 //! The load program is deliberately thin. It shares the cores with the servers, so every
 //! microsecond it spends on a call hides a part of the difference between them: requests are
-//! patched copies of a prepared body, answers are counted and their status checked, and nothing is
-//! decoded that the next request does not need.
+//! patched copies of a prepared body, responses are counted and their status checked, and nothing
+//! is decoded that the next request does not need.
 
 pub mod client;
 pub mod connections;

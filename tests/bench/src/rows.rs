@@ -552,7 +552,7 @@ async fn measure_large(
         if plan.wants("defragment-growth") {
             measure_beside(plan, &options, &DEFRAGMENT, found, defragment(&endpoint)).await?;
         }
-        // Both servers give space back behind the answer, too.
+        // Both servers give space back behind the response, too.
         sleep(SETTLE).await;
         found("disk-after", mebibytes(cluster.disk_bytes()));
     }

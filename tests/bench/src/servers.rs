@@ -21,16 +21,16 @@ use crate::memory_limit::MemoryLimit;
 /// How often a starting server is asked whether it is ready; bounds the error of a start-up time.
 const READY_POLL: Duration = Duration::from_millis(5);
 
-/// Patience with a server that starts: etcd reads all keys first.
+/// Timeout for a server that starts: etcd reads all keys first.
 const READY_DEADLINE: Duration = Duration::from_secs(180);
 
-/// Patience with one call to a starting server, which may wait for a leader.
+/// Timeout for one call to a starting server, which may wait for a leader.
 const READY_CALL_DEADLINE: Duration = Duration::from_secs(2);
 
-/// Patience with a server that was asked to stop.
+/// Timeout for a server that was asked to stop.
 const STOP_DEADLINE: Duration = Duration::from_secs(60);
 
-/// Patience with a new member, which gets all data first.
+/// Timeout for a new member, which gets all data first.
 const JOIN_DEADLINE: Duration = Duration::from_secs(1800);
 
 /// How often it is tried to promote it.
@@ -92,7 +92,7 @@ struct Member {
 }
 
 impl Cluster {
-    /// Starts `size` members with empty data below `directory` and waits until each of them answers
+    /// Starts `size` members with empty data below `directory` and waits until each of them responds
     /// a linearizable read.
     ///
     /// # Errors
@@ -119,7 +119,7 @@ impl Cluster {
     /// `host:port` of the members, the leader first.
     ///
     /// # Errors
-    /// When a member does not answer.
+    /// When a member does not respond.
     pub async fn endpoints(&self) -> Result<Vec<String>, ServerError> {
         let mut endpoints = Vec::new();
         for member in &self.members {
@@ -211,7 +211,7 @@ impl Cluster {
         Ok(started.elapsed())
     }
 
-    /// Adds a member as a learner, starts it, and promotes it as soon as it has everything. Returns when it answers a
+    /// Adds a member as a learner, starts it, and promotes it as soon as it has everything. Returns when it serves a
     /// linearizable read.
     ///
     /// # Errors

@@ -97,7 +97,7 @@ YAML
 
 admin() { "$BIN_DIR/kubectl" --kubeconfig "$KUBECONFIG_ADMIN" "$@"; }
 
-# api PATH [FLAG ...]: what the API server answers.
+# api PATH [FLAG ...]: what the API server returns.
 api() {
   curl -sf -m 10 --cacert "$PKI/ca.crt" --cert "$PKI/admin.crt" --key "$PKI/admin.key" "https://127.0.0.1:$SECURE_PORT$1" "${@:2}"
 }

@@ -18,7 +18,7 @@ const CHANGES_MAX: usize = 6;
 /// A mutated input does not grow beyond this.
 const BYTES_MAX: usize = 64 * 1024;
 
-/// Says how to repeat a failure.
+/// Prints how to repeat a failure.
 struct Repeat<'a> {
     seed: u64,
     input: &'a [u8],

@@ -4,7 +4,7 @@
 //! check-history RECORD [PHASES]
 //! ```
 //!
-//! Fails when no linearizable store could have given these answers and events: an acknowledged write that is
+//! Fails when no linearizable store could have given these responses and events: an acknowledged write that is
 //! lost, one that happened twice, a stale read, an event too many or too few. With a file of phases, each line
 //! `BEGIN END NAME` with times in nanoseconds since 1970, it prints how long nothing was acknowledged in each:
 //! to any client, and to the one that waited longest. Phases of the same name have one line.
@@ -19,7 +19,7 @@ use serde_json::Value;
 const SHOWN_CHARS_MAX: usize = 20_000;
 /// The client that only does the last write, as `clientv3-check` numbers it.
 const LAST_WRITER: u32 = 1_000_000;
-/// Fewer operations say nothing about a store.
+/// Fewer operations prove nothing about a store.
 const OPERATIONS_MIN: usize = 100;
 
 fn main() -> ExitCode {
@@ -98,7 +98,7 @@ fn text(value: &Value, key: &str) -> Result<String, String> {
     found.map(ToOwned::to_owned).ok_or_else(|| format!("no {key} in {value}"))
 }
 
-/// `None` for a read without an answer, which says nothing.
+/// `None` for a read without a response, which proves nothing.
 fn read_operation(value: &Value) -> Result<Option<Recorded>, String> {
     let revision = number(value, "revision");
     let answered = value["error"].as_str().is_none();
@@ -215,9 +215,9 @@ fn seconds(nanoseconds: i64) -> f64 {
     nanoseconds as f64 / 1e9
 }
 
-/// The longest time in a phase in which no answer came, in seconds: for all clients together, and for the one
-/// that waited longest. Waiting that began before the phase or ended after it counts from its beginning and to
-/// its end.
+/// The longest time in a phase in which no response came, in seconds: for all clients together, and for the
+/// one that waited longest. Waiting that began before the phase or ended after it counts from its beginning
+/// and to its end.
 fn gaps<'a>(operations: impl Iterator<Item = &'a Recorded>, phase: &Phase) -> (f64, f64) {
     let mut ends: BTreeMap<u32, Vec<i64>> = BTreeMap::new();
     for operation in operations {

@@ -90,7 +90,7 @@ impl Stores {
         Self { sessions: sessions.collect(), _members: members, _folder: Some(folder) }
     }
 
-    /// Runs each line `who: command` on all stores; every answer must be the same.
+    /// Runs each line `who: command` on all stores; every response must be the same.
     async fn run(&mut self, script: &str) {
         let mut problems = String::new();
         for line in script.lines().map(str::trim) {

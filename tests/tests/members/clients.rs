@@ -1,4 +1,4 @@
-//! etcd's own clients: etcdctl command by command, compared with what it says to a real etcd, and
+//! etcd's own clients: etcdctl command by command, compared with its output with a real etcd, and
 //! a Go program on clientv3, against one member and three.
 //!
 //! `METASTORE_TEST_SUBJECT=etcd` compares etcd with etcd.

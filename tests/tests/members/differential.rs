@@ -1,5 +1,5 @@
 //! The same requests to a real etcd 3.7.3 and to MetaStore with each engine: every field of every
-//! answer, every error's code and text, every watch stream and HashKV must be equal.
+//! response, every error's code and text, every watch stream and HashKV must be equal.
 //!
 //! The language of the scripts is described in `metastore_tests::script`.
 //!
@@ -43,7 +43,7 @@ const SHOWN_DIFFERENCES: usize = 60;
 struct Stores {
     members: Vec<Member>,
     stores: Vec<Store>,
-    /// The etcd that answers are compared with ended by itself: some commands make it panic.
+    /// The etcd that responses are compared with ended by itself: some commands make it panic.
     oracle_ended: bool,
 }
 
@@ -257,7 +257,7 @@ async fn random_scripts_answer_as_etcd() {
                 .unwrap_or_else(|_| panic!("SEED={seed} hangs: {script}"));
         runs += 1;
         if stores.oracle_ended {
-            // Nothing to compare with: the script proves nothing, and says so above.
+            // Nothing to compare with: the script proves nothing, and reports that above.
             stores = Stores::start(&[]).await;
             continue;
         }
@@ -270,7 +270,7 @@ async fn random_scripts_answer_as_etcd() {
             break;
         }
     }
-    // Their logs add nothing to the answers.
+    // Their logs add nothing to the responses.
     drop(stores);
     let _ = writeln!(std::io::stderr(), "{runs} random scripts of {RANDOM_STEPS} steps");
     assert!(differences == 0, "{differences} of {runs} scripts differ:{report}");

@@ -80,7 +80,7 @@ async fn leases(client: &Client) -> Vec<i64> {
 
 /// Both have the same history up to the newest revision of the source, and the same leases.
 async fn assert_equal(source: &Client, copy: &Client) {
-    // etcd 3.5 does not say of which revision the newest hash is.
+    // etcd 3.5 does not report of which revision the newest hash is.
     let revision = source.status().await.unwrap().header.unwrap().revision;
     let theirs = source.hash_kv(revision).await.unwrap();
     eventually("the copy has the hash of the source", FOLLOW_LIMIT, || async {
@@ -546,7 +546,7 @@ async fn who_changes_etcd_past_the_copy_is_found_before_a_takeover() {
         source.client().put("early", "value").await.unwrap();
         let mut cluster = follower_of(&source).await;
         cluster.add_member(false).await;
-        // Without any change: the source does not even say that it is back.
+        // Without any change: the source does not even report that it is back.
         source.terminate().await;
         source.restart().await;
         let etcd = source.client();
@@ -630,7 +630,7 @@ async fn an_address_is_taken_when_etcd_has_given_it_up_for_good() {
         client.put("key", "value").await.unwrap();
         drop(member);
 
-        // While another cluster is authoritative, a member must know where that is.
+        // While another cluster is authoritative, a member must have its endpoints.
         let (status, log) = builder.flag("--follow-endpoints=").run_to_end().await;
         assert!(
             !status.success() && log.contains("start this member with --follow-endpoints"),

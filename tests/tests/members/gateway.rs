@@ -1,8 +1,8 @@
 //! Services on top of the key-value API: the Lock and Election services, the JSON gateway, the
 //! health endpoints and the plain HTTP API.
 //!
-//! The same requests go to a real etcd 3.7.3 and to MetaStore, and the answers must be equal; where
-//! etcd has nothing to compare with, the answers are checked by themselves.
+//! The same requests go to a real etcd 3.7.3 and to MetaStore, and the responses must be equal;
+//! where etcd has nothing to compare with, the responses are checked by themselves.
 //! `METASTORE_TEST_SUBJECT=etcd` compares etcd with etcd.
 
 #![allow(missing_docs, clippy::unwrap_used)]

@@ -526,7 +526,7 @@ async fn a_downgrade_lowers_the_cluster_version_and_its_cancellation_raises_it()
         let info = client.status().await.unwrap().downgrade_info.unwrap();
         assert!(info.enabled);
         assert_eq!(info.target_version, "3.6.0");
-        // A copy of the store says so too, so that the older program takes it.
+        // A snapshot has that version too, so that the older program takes it.
         let mut copy =
             client.maintenance.clone().snapshot(pb::SnapshotRequest {}).await.unwrap().into_inner();
         let first = copy.message().await.unwrap().unwrap();
@@ -565,7 +565,7 @@ async fn one_member_of_a_lost_cluster_goes_on_alone_when_it_is_forced_to() {
         let client = cluster.members[0].client();
         let revision = client.put("kept", "1").await.unwrap();
         if subject() == Program::Etcd {
-            // It discards what its log does not say was agreed on, and the next write says that.
+            // It discards what its log does not record as committed, and the next write records that.
             client.put("later", "1").await.unwrap();
         }
         cluster.members[1].client().get("kept").await.unwrap();

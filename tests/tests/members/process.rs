@@ -1,7 +1,7 @@
 //! Real processes that are killed, paused, starved and fed nonsense.
 //!
 //! `METASTORE_TEST_SUBJECT=etcd` runs the same against a real etcd, to see that the tests are right;
-//! where etcd itself does less than MetaStore promises, the test says so.
+//! where etcd itself does less than MetaStore promises, the test notes it.
 
 #![allow(missing_docs, clippy::unwrap_used)]
 

@@ -127,7 +127,7 @@ async fn logged(member: &Member, wanted: &[&str]) -> String {
     .await
 }
 
-/// One HTTP/1.1 request without a body; the whole answer. With a configuration over TLS.
+/// One HTTP/1.1 request without a body; the whole response. With a configuration over TLS.
 async fn http_get(address: &str, path: &str, tls: Option<Arc<rustls::ClientConfig>>) -> String {
     use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
     async fn exchange<S: AsyncRead + AsyncWrite + Unpin>(
@@ -200,7 +200,7 @@ async fn clients_with_a_certificate_are_served_and_all_others_refused() {
         logged(&member, &["rejected connection on client endpoint", "remote-addr", reason]).await;
     }
 
-    // The client refuses a server that its authority does not know.
+    // The client refuses a server whose certificate its authority has not signed.
     let other_ca = stranger.write(&folder.join("other-ca.pem"));
     let refused = etcdctl(&endpoint, Some(&other_ca), Some(&good), "get colour");
     assert!(!refused.status.success());
@@ -280,7 +280,7 @@ async fn refused_certificates_get_the_alerts_of_etcd() {
     assert!(refusals[0].iter().all(|(_, text)| text.contains("alert")), "{refusals:?}");
 }
 
-/// Whether the answer to a request over HTTP/2 and TLS has a date.
+/// Whether the response to a request over HTTP/2 and TLS has a date.
 async fn has_date(
     address: &str,
     config: &rustls::ClientConfig,

@@ -233,7 +233,7 @@ impl Drop for Page {
     }
 }
 
-/// Everything that a page needs; says so where it is not there.
+/// Everything that a page needs; reports when it is not there.
 fn has_browser() -> bool {
     let is_there = browser_driver().is_some();
     if !is_there {

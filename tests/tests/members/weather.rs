@@ -68,8 +68,8 @@ where
     times
 }
 
-/// Three members with this round trip between them keep their leader, and it answers in one round trip. A machine that is busy
-/// with other tests may cost some elections.
+/// Three members with this round trip between them keep their leader, and it responds in one round trip. A machine that is
+/// busy with other tests may cost some elections.
 async fn far_from_each_other(round_trip: Duration, flags: &[&str], elections_max: u64) {
     const TIME: Duration = Duration::from_secs(12);
     let cluster = Cluster::start_as(

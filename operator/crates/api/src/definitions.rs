@@ -102,7 +102,7 @@ fn values_schema() -> String {
         strict(&schema["openAPIV3Schema"]["properties"]["spec"])
     };
     let mut schedule = spec_of("MetaStoreBackupSchedule");
-    // The chart says which cluster it is.
+    // The chart sets which cluster it is.
     schedule["properties"]["clusterRef"] = json!(false);
     schedule["required"] = json!(["schedule", "store"]);
     let texts = json!({"type": "object", "additionalProperties": {"type": "string"}});

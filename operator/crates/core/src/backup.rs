@@ -38,7 +38,7 @@ pub struct BackupObservation {
     pub status: BackupStatus,
     /// Its schedule keeps it no more.
     pub is_expired: bool,
-    /// Where the data would come from. The error says why there is nothing.
+    /// Where the data would come from. The error explains why there is nothing.
     pub source: Result<BackupSource, (&'static str, String)>,
     /// The Job of [`awaited_job`].
     pub job: JobState,
@@ -193,7 +193,7 @@ impl Next<'_> {
         }
     }
 
-    /// Says what the Job waits for, or that it waits no more.
+    /// Reports what the Job waits for, or that it waits no more.
     fn follow_job(&mut self, kind: &str) {
         let mut conditions = self.status.conditions.iter();
         let waited = conditions.any(|c| c.type_ == kind && c.reason == reasons::JOB_WAITS);

@@ -48,7 +48,8 @@ pub fn classify(observation: &Observation) -> Class {
     };
     let voters: Vec<_> = list.iter().filter(|member| !member.is_learner).collect();
     let healthy = voters.iter().filter(|voter| is_healthy(observation, voter)).count();
-    // The list is a linearizable answer, so there is a quorum, even if the operator reaches only one member.
+    // The list comes from a linearizable read, so there is a quorum, even if the operator reaches only one
+    // member.
     if healthy < voters.len() { Class::Degraded } else { Class::Healthy }
 }
 
@@ -74,7 +75,7 @@ pub(crate) fn is_healthy(observation: &Observation, listed: &ListedMember) -> bo
     serves && !leaves && !is_corrupt
 }
 
-/// The StatefulSet of a member of the list: by the id that was recorded or answered, else by name, else, for a
+/// The StatefulSet of a member of the list: by the id that was recorded or reported, else by name, else, for a
 /// member that never started, by address.
 pub(crate) fn member_of<'a>(
     observation: &'a Observation,

@@ -59,7 +59,7 @@ impl EffectiveSpec {
         let requested = claims.clone().map(|claim| claim.requested_bytes);
         // No volume shrinks: without `autoGrow`, new members and the quota still need what all volumes have.
         let grown = match spec.storage.auto_grow {
-            // The largest volume says how large all of them are to be.
+            // The largest volume determines how large all of them are to be.
             Some(_) => requested.max(),
             None => requested.min(),
         };
@@ -125,7 +125,7 @@ impl EffectiveSpec {
             ..good
         };
         good.storage.retain = self.spec.storage.retain.clone();
-        // An older spec must not open the cluster to all clients. If no member answers, it may be on.
+        // An older spec must not open the cluster to all clients. If no member responds, it may be on.
         if !good.auth.enabled && seen.is_auth_enabled != Some(false) {
             good.auth = self.spec.auth.clone();
         }

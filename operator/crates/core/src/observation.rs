@@ -1,4 +1,4 @@
-//! An observation of a cluster. Nothing in it is an error: a member that does not answer is a fact.
+//! An observation of a cluster. Nothing in it is an error: a member that does not respond is a fact.
 
 use std::time::Duration;
 
@@ -51,7 +51,7 @@ pub struct Observation {
     pub orphan_claims: Vec<String>,
     /// Members whose volume claims have lost their labels, found by name. Only filled while the cluster has no identity.
     pub unlabelled_members: Vec<String>,
-    /// The members in the list of the cluster: a linearizable answer, later than `members`.
+    /// The members in the list of the cluster: a linearizable read, later than `members`.
     pub list: Option<Vec<ListedMember>>,
     /// Alarms that are raised.
     pub alarms: Vec<Alarm>,
@@ -99,7 +99,7 @@ impl Observation {
         self.members.iter().find(|member| member.name == name)
     }
 
-    /// The answers of all members that answered.
+    /// The responses of all members that responded.
     pub fn answers(&self) -> impl Iterator<Item = &MemberAnswer> {
         self.members.iter().filter_map(|member| member.probe.answer())
     }
@@ -294,11 +294,11 @@ pub struct MemberObservation {
     pub templated_at: Option<Timestamp>,
     /// Its Pod.
     pub pod: Option<PodObservation>,
-    /// Why Kubernetes makes no Pod for it, if there is none and Kubernetes says so.
+    /// Why Kubernetes makes no Pod for it, if there is none and Kubernetes reports it.
     pub refusal: Option<String>,
     /// Its volume claim.
     pub claim: Option<ClaimObservation>,
-    /// Its answer.
+    /// Its response.
     pub probe: Probe,
 }
 
@@ -353,7 +353,7 @@ pub struct PodObservation {
     pub image_tag: Option<String>,
     /// Hash of the template it runs.
     pub template_hash: String,
-    /// Why it does not run, if Kubernetes says so, in its words.
+    /// Why it does not run, if Kubernetes reports it, with its text.
     pub waiting_reason: Option<String>,
     /// Since when its node should have taken it up, or ended it, and has not. Lies ahead while it still has time
     /// to end.
@@ -367,7 +367,7 @@ pub struct ClaimObservation {
     pub requested_bytes: u64,
     /// Bytes that it has; 0 when it is not bound.
     pub capacity_bytes: u64,
-    /// Why it does not grow, if Kubernetes says so.
+    /// Why it does not grow, if Kubernetes reports it.
     pub waiting_reason: Option<String>,
     /// Its storage class.
     pub storage_class: Option<String>,
@@ -379,20 +379,20 @@ pub struct ClaimObservation {
     pub is_deleting: bool,
 }
 
-/// Answer of a member.
+/// Response of a member.
 #[derive(Clone, Debug, Default)]
 pub enum Probe {
     /// It was not asked, because it has no address.
     #[default]
     NotAsked,
-    /// It did not answer in time, or refused: why.
+    /// It did not respond in time, or refused: why.
     Failed(String),
-    /// It answered.
+    /// It responded.
     Answered(MemberAnswer),
 }
 
 impl Probe {
-    /// The answer, if there is one.
+    /// The response, if there is one.
     pub fn answer(&self) -> Option<&MemberAnswer> {
         match self {
             Self::Answered(answer) => Some(answer),
@@ -404,7 +404,7 @@ impl Probe {
 /// A member's status.
 #[derive(Clone, Debug, Default)]
 pub struct MemberAnswer {
-    /// How long it took to answer.
+    /// How long it took to respond.
     pub answer_time: Duration,
     /// Its id.
     pub member_id: u64,
@@ -428,7 +428,7 @@ pub struct MemberAnswer {
     pub db_size_bytes: i64,
     /// Bytes of it that are used.
     pub db_in_use_bytes: i64,
-    /// The quota with which it runs; 0 or less: it does not say, or has none.
+    /// The quota with which it runs; 0 or less: it does not report it, or has none.
     pub db_quota_bytes: i64,
     /// Another cluster is authoritative: alarms, users and the quota are that cluster's.
     pub follows: bool,

@@ -1,4 +1,4 @@
-//! Questions of the rules and the status about a cluster.
+//! Facts about a cluster that the rules and the status use.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::step::Context;
 
 /// A member with more entries to apply cannot stand in for another one that restarts.
 const LAG_ENTRIES_MAX: u64 = 10_000;
-/// A voter with more entries to apply is slow. The others write less between two answers of one look, and etcd would
+/// A voter with more entries to apply is slow. The others write less between two responses of one look, and etcd would
 /// send it a snapshot.
 const SLOW_LAG_ENTRIES: u64 = 50_000;
 const _: () = assert!(SLOW_LAG_ENTRIES > LAG_ENTRIES_MAX);
@@ -34,7 +34,7 @@ const NEVER_STARTED: [&str; 5] = [
     "InvalidImageName",
     "CreateContainerConfigError",
 ];
-/// A kubelet says within seconds that it has a Pod, or that the Pod has ended.
+/// A kubelet reports within seconds that it has a Pod, or that the Pod has ended.
 const NODE_REACTION: Duration = Duration::from_secs(30);
 /// The time in which replacements are counted.
 const REPLACEMENT_WINDOW: Duration = Duration::from_secs(3600);
@@ -196,7 +196,7 @@ pub(crate) fn why_down(context: &Context<'_>, member: &MemberObservation) -> Opt
     }
 }
 
-/// Says what the operator waits for, and why the member keeps it waiting.
+/// Reports what the operator waits for, and why the member keeps it waiting.
 pub(crate) fn with_cause(
     context: &Context<'_>,
     what: impl core::fmt::Display,
@@ -224,7 +224,7 @@ pub(crate) fn has_lost_volume(member: &MemberObservation) -> bool {
     member.claim.as_ref().is_none_or(|claim| claim.is_lost)
 }
 
-/// Entries that others have and this member has not applied. 0 also for one that does not answer.
+/// Entries that others have and this member has not applied. 0 also for one that does not respond.
 fn lag_entries(seen: &Observation, member: &MemberObservation) -> u64 {
     let newest = seen.answers().map(|answer| answer.raft_index).max();
     member.probe.answer().map_or(0, |answer| {
@@ -290,7 +290,7 @@ pub(crate) fn why_failed(context: &Context<'_>, voter: &ListedMember) -> Option<
     is_old.then(|| format!("{name} has not served since {since}"))
 }
 
-/// Since when a member has been in one of these states, as the last status says. `None`: it was in another one.
+/// Since when a member has been in one of these states, as the last status shows. `None`: it was in another one.
 pub(crate) fn since_in_state(
     seen: &Observation,
     name: &str,

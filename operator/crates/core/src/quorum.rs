@@ -1,4 +1,4 @@
-//! Arithmetic of majorities.
+//! Arithmetic of quorums.
 
 /// How many of `voters` must agree.
 pub fn quorum(voters: usize) -> usize {

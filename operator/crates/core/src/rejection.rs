@@ -72,7 +72,7 @@ fn wrong_backup(seen: &Observation) -> Option<String> {
 }
 
 fn version_jump(spec: &ClusterSpec, seen: &Observation) -> Option<String> {
-    // Members answer with the version of the API that they speak; their images have our own.
+    // Members report the version of the API that they speak; their images have our own.
     let tags = seen.members.iter();
     let tags = tags.filter_map(|member| member.pod.as_ref()?.image_tag.as_deref());
     let running = tags.filter_map(Version::parse).min()?;

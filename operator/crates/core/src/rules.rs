@@ -1,6 +1,7 @@
 //! The rules, by what they are about. Their order is in `decide.rs`.
 //!
-//! A rule is a function that returns one step, or `None` when it has nothing to do. Its comment says why the step is safe.
+//! A rule is a function that returns one step, or `None` when it has nothing to do. Its comment explains why the step is
+//! safe.
 
 pub(crate) mod life;
 pub(crate) mod membership;

@@ -15,7 +15,7 @@ use crate::rejection::rejection;
 const BUSY_INTERVAL: Duration = Duration::from_secs(2);
 /// Time until the next look while only a person or the clock can change something.
 const IDLE_INTERVAL: Duration = Duration::from_secs(30);
-/// Said while Kubernetes calls members ready and none of them answers the operator.
+/// Reported while Kubernetes calls members ready and none of them responds to the operator.
 pub(crate) const UNREACHABLE_TEXT: &str =
     "members are ready, and the operator reaches none: its network or certificate is wrong";
 /// `unhealthyAfter`, where its text is no duration.
@@ -107,7 +107,7 @@ pub(crate) enum Step {
     },
 }
 
-/// The reason of a step, and what the status says about it.
+/// The reason of a step, and its message in the status.
 #[derive(Clone, Debug)]
 pub(crate) struct Why {
     pub(crate) text: String,
@@ -160,7 +160,7 @@ impl Step {
     /// Whether a rule that changes this part must wait.
     ///
     /// Only a hold of the whole cluster holds up rules that change all of it: the one that protects a cluster without a
-    /// majority must always have its say.
+    /// quorum must always run.
     pub(crate) fn holds(&self, part: Part) -> bool {
         match self {
             Self::Act { .. } => false,

@@ -103,7 +103,7 @@ fn unhealthy_for(seen: &mut Observation, name: &str, seconds: u64) {
     was_for(seen, name, MemberState::Unhealthy, seconds);
 }
 
-/// The last status says so.
+/// The last status shows it.
 fn was_for(seen: &mut Observation, name: &str, state: MemberState, seconds: u64) {
     seen.previous.members.push(MemberStatus {
         name: name.into(),
@@ -513,7 +513,7 @@ fn members_without_an_identity_are_started_until_they_say_who_they_are() {
         let start = Start::Run;
         let name = name.to_owned();
         assert_eq!(decide(&spec, &seen, now()).action, Action::CreateMember { name, start });
-        // Without a quorum it does not answer.
+        // Without a quorum it does not respond.
         seen.orphan_claims.remove(0);
         seen.members.push(members.remove(0));
         let id = seen.members.len();
@@ -845,7 +845,7 @@ fn a_full_store_whose_volumes_may_not_grow_still_takes_changes() {
 fn a_member_with_other_data_is_fenced_and_replaced() {
     let (spec, mut seen) = healthy(3);
     seen.alarms = vec![Alarm { member_id: 3, kind: AlarmKind::Corrupt }];
-    // Every member says that it is not ready while the alarm is raised.
+    // Every member reports that it is not ready while the alarm is raised.
     for member in &mut seen.members {
         member.pod.as_mut().unwrap().is_ready = false;
     }
@@ -1474,17 +1474,18 @@ fn a_member_that_has_started_once_never_joins_again() {
         seen.list.as_mut().unwrap()[2].is_learner = true;
         (spec, seen)
     };
-    // It answers.
+    // It responds.
     let (spec, mut seen) = joining();
     assert_eq!(decide(&spec, &seen, now()).action, sealed);
-    // It answers, and there is no quorum to ask who is a member: its volume could be lost before there is one.
+    // It responds, and there is no quorum to ask who is a member: its volume could be lost before there is
+    // one.
     seen.list = None;
     assert_eq!(decide(&spec, &seen, now()).action, sealed);
-    // It answers, and its name is not in the list yet.
+    // It responds, and its name is not in the list yet.
     let (spec, mut seen) = joining();
     seen.list.as_mut().unwrap()[2].name = String::new();
     assert_eq!(decide(&spec, &seen, now()).action, sealed);
-    // It does not answer, and may never again; the list knows it by name.
+    // It does not respond, and may never again; the list knows it by name.
     let (spec, mut seen) = joining();
     fail(&mut seen, 3);
     assert_eq!(decide(&spec, &seen, now()).action, sealed);
@@ -1493,7 +1494,7 @@ fn a_member_that_has_started_once_never_joins_again() {
     assert_ne!(decide(&spec, &seen, now()).action, sealed);
 }
 
-/// m4 was added and its node is lost: it does not answer, and its Pod is as the API server last heard of it.
+/// m4 was added and its node is lost: it does not respond, and its Pod is as the API server last recorded it.
 fn with_a_new_member(
     has_started: bool,
     unattended_since: Option<Timestamp>,
@@ -1580,7 +1581,7 @@ fn a_new_member_whose_node_may_still_react_is_waited_for() {
             assert_eq!(state_of(&decision, "Degraded").0, "False");
         }
     }
-    // A member that answers runs, whatever became of its kubelet.
+    // A member that responds runs, whatever became of its kubelet.
     let (spec, mut seen) = with_a_new_member(true, Some(earlier(10_000)));
     seen.members[3].probe = member(4).probe;
     let Probe::Answered(answer) = &mut seen.members[3].probe else {
@@ -1608,7 +1609,7 @@ fn the_first_member_may_not_form_again_before_the_cluster_counts_as_formed() {
     );
 }
 
-/// m4 is a learner that answers and has so many of the leader's thousand entries.
+/// m4 is a learner that responds and has so many of the leader's thousand entries.
 fn with_a_learner_of(entries: u64) -> (ClusterSpec, Observation) {
     let (spec, mut seen) = with_a_new_member(true, None);
     seen.members[3] = member(4);

@@ -92,7 +92,7 @@ impl Cluster<'_> {
         schemes.map(|scheme| client_url(scheme, &host)).collect()
     }
 
-    /// Bytes above which the server refuses writes: what the spec says, or six tenths of the smallest volume. The log, and
+    /// Bytes above which the server refuses writes: the value in the spec, or six tenths of the smallest volume. The log, and
     /// files that are being rewritten, need the rest.
     ///
     /// A volume counts with the size that it has. Its storage class may not let it grow to the one that is wanted, and without
@@ -214,7 +214,7 @@ impl Cluster<'_> {
     /// Metadata of what outlives the object of the cluster: volumes, passwords, the authority, the identity.
     ///
     /// GitOps tools delete objects that carry their label `app.kubernetes.io/instance` and have no owner. So these
-    /// objects have no such label, and an annotation that says the same to Argo CD.
+    /// objects have no such label, and an annotation that means the same to Argo CD.
     pub fn lasting_metadata(&self, name: &str) -> Value {
         let mut labels = self.labels();
         if let Some(labels) = labels.as_object_mut() {

@@ -12,7 +12,7 @@ use crate::pod::{
 
 /// A Job that takes longer is given up.
 const JOB_DEADLINE_SECONDS: i64 = 6 * 3600;
-/// A Job that fails is tried once more; a third failure says the same as the second.
+/// A Job that fails is tried once more; a third failure shows no more than the second.
 const JOB_RETRIES: i32 = 1;
 
 /// A Job that has ended is removed after this time, and with it its scratch volume. Its output is noted by then. One that

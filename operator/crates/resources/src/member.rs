@@ -72,7 +72,7 @@ pub fn stateful_set(
         "spec": {
             "replicas": replicas,
             "serviceName": names::peer_service(cluster.name),
-            // With OrderedReady a Pod that never becomes ready would keep a better template from its turn.
+            // With OrderedReady a Pod that never becomes ready would keep a better template from being applied.
             "podManagementPolicy": "Parallel",
             "updateStrategy": {"type": "RollingUpdate"},
             "revisionHistoryLimit": 2,

@@ -16,7 +16,7 @@ pub struct Capabilities {
     pub prometheus: bool,
 }
 
-/// All shared objects. `voters` are those that the cluster has now; `is_open_to_clients` says that they may be led to it.
+/// All shared objects. `voters` are those that the cluster has now; `is_open_to_clients` means that they may be led to it.
 pub fn shared_objects(
     cluster: &Cluster<'_>,
     voters: usize,

@@ -5,7 +5,7 @@ use metastore_operator_core::{JobPurpose, JobReport, JobState, VerifyReport};
 
 use super::*;
 
-/// How a Job stands that has this Pod, and about which Kubernetes has said this.
+/// How a Job stands that has this Pod, and about which Kubernetes has reported this.
 async fn state_with(pod_status: Option<Value>, warning: &str) -> JobState {
     let stage = Stage::set(Server::default()).await;
     {

@@ -8,7 +8,7 @@ use metastore_proto::etcdserverpb as pb;
 
 /// Passes in which a chapter must end, however often operators die or are disturbed in it.
 const CHAPTER_PASSES_MAX: usize = 400;
-/// Runs in which each call has its turn to be the last one of an operator, for an effort of 1: all of them take minutes.
+/// Runs in which each call in turn is the last one of an operator, for an effort of 1: all of them take minutes.
 const TURNS: u64 = 24;
 
 /// Clusters that are played at the same time. They wait for connections more than they compute.
@@ -240,7 +240,7 @@ impl Chapter {
         stage.server.play(&mut world);
     }
 
-    /// Passes until the chapter is over and nothing is left to do. `when` says what disturbs it.
+    /// Passes until the chapter is over and nothing is left to do. `when` describes what disturbs it.
     async fn unfold(&self, stage: &Stage, when: &str) {
         self.unfold_with(stage, when, |_| {}).await;
     }
@@ -419,7 +419,7 @@ async fn long_work_is_begun_once_and_looked_at() {
     panic!("{:#?}", stage.server.changes.lock());
 }
 
-/// The status says why nothing gets on, while it can be written, and says so no longer when it does.
+/// The status shows why nothing gets on, while it can be written, and shows it no longer when it does.
 #[tokio::test]
 async fn what_the_api_server_refuses_stands_in_the_status_until_it_does_not() {
     let stage = grown().await;

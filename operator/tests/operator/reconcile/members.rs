@@ -1,4 +1,4 @@
-//! Members that are played: etcd's API on addresses of this machine. What they know and have is one value for all of
+//! Members that are played: etcd's API on addresses of this machine. Their state is one value for all of
 //! them, so that a change is told from a call that found everything done.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -159,7 +159,7 @@ async fn serve(
         // Five bytes of gRPC are before the message.
         let answer = world.answer(id, &method, &body[5..], token.as_ref());
         let change = (world.facts != before).then(|| format!("{method} of {id:x}"));
-        // Most calls are questions, and nothing comes of them.
+        // Most calls are reads, and nothing comes of them.
         if change.is_some() {
             server.play(&mut world);
         }

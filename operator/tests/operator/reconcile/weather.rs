@@ -3,8 +3,8 @@
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-/// In a thousand requests: restarts, refusals, answers that get lost, and requests that hang. A pass makes some dozens
-/// of requests, so that about every second one is disturbed.
+/// In a thousand requests: restarts, refusals, responses that get lost, and requests that hang. A pass makes some
+/// dozens of requests, so that about every second one is disturbed.
 const RESTARTS: u32 = 2;
 const REFUSALS: u32 = 8;
 const CUTS: u32 = 4;
@@ -18,9 +18,9 @@ pub(super) enum Fault {
     Refused(u16),
     /// The connection ends, and nothing is done.
     Cut,
-    /// It is done, and this code is the answer; 0: the connection ends.
+    /// It is done, and this code is the response; 0: the connection ends.
     Afterwards(u16),
-    /// There is no answer, and nothing was done.
+    /// There is no response, and nothing was done.
     Hangs,
 }
 

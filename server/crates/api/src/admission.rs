@@ -57,7 +57,7 @@ pub fn refused<Q>(_request: &Q) -> bool {
     false
 }
 
-/// A learner answers these calls.
+/// A learner serves these calls.
 pub fn allowed<Q>(_request: &Q) -> bool {
     true
 }
@@ -172,10 +172,10 @@ struct BytesReservation {
 }
 
 impl Call {
-    /// Reads a request, and checks whether it may be answered. `on_learner`: whether a learner answers it.
+    /// Reads a request, and checks whether it may be served. `on_learner`: whether a learner serves it.
     ///
     /// # Errors
-    /// The answer that refuses it.
+    /// The response that refuses it.
     pub async fn begin<Q: Message + Default>(
         services: Services,
         rpc: &'static Rpc,
@@ -263,12 +263,12 @@ impl Call {
         self.remote
     }
 
-    /// Runs what answers the call, inside its span if there is one.
+    /// Runs what handles the call, inside its span if there is one.
     pub async fn run<F: Future>(&self, answer: F) -> F::Output {
         self.counted.run(answer).await
     }
 
-    /// Answers the client.
+    /// Responds to the client.
     pub fn end<A: Message + 'static>(
         mut self,
         answer: Result<A, Status>,
@@ -289,7 +289,7 @@ impl Call {
                 self.counted.end(Code::Ok);
                 let lists = self.lists.into_inner();
                 let response = call::success(answer);
-                // Until the client has taken the answer.
+                // Until the client has taken the response.
                 match (reserved, lists) {
                     (None, None) => response,
                     held => response.map(|body| body.holding(held)),
@@ -302,7 +302,7 @@ impl Call {
         }
     }
 
-    /// Reserves the bytes of an answer, beside those of the request. `None`: the client has no limit.
+    /// Reserves the bytes of a response, beside those of the request. `None`: the client has no limit.
     fn reserve_answer(&self, answer: &Bytes) -> Result<Option<Reservation>, EtcdError> {
         let Some(reservation) = &self.reservation else {
             return Ok(None);
@@ -371,7 +371,7 @@ impl StreamCall {
     }
 }
 
-/// Serves a call with one question and a stream of answers. `open` gives the answers.
+/// Serves a call with one request and a stream of responses. `open` gives the responses.
 pub async fn serve_stream<Q, A, F>(
     services: Services,
     rpc: &'static Rpc,

@@ -22,7 +22,7 @@ use tonic::Status;
 
 use crate::admission::Call;
 
-/// Functions that propose their request, and answer with nothing but a header.
+/// Functions that propose their request, and respond with nothing but a header.
 macro_rules! proposed {
     ($($function:ident: $variant:ident($request:ident) -> $response:ident;)*) => {
         $(pub async fn $function(call: &Call, request: $request) -> Result<$response, Status> {
@@ -50,7 +50,7 @@ proposed! {
 
 /// The users and roles as of everything that is committed now, for a client that may see them.
 ///
-/// etcd sends its reads through the log; this gives the same answers without an entry.
+/// etcd sends its reads through the log; this gives the same responses without an entry.
 async fn read(
     call: &Call,
     kind: RequestKind,

@@ -125,7 +125,7 @@ impl Session {
         }
     }
 
-    /// Watches from a revision on. Errors come with the answers.
+    /// Watches from a revision on. Errors come with the responses.
     pub async fn watch(&self, key: Bytes, range_end: Bytes, start_revision: i64) -> Watch {
         let request = WatchRequest::create(WatchCreateRequest {
             key,
@@ -144,10 +144,10 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// The next answer with events; nothing once the stream has ended.
+    /// The next response with events; nothing once the stream has ended.
     ///
     /// # Errors
-    /// Why the watch was cancelled, as etcd's client says it.
+    /// Why the watch was cancelled, as etcd's client words it.
     pub async fn next(&mut self) -> Result<Option<WatchResponse>, Status> {
         while let Some(message) = self.answers.next_message().await {
             let response = WatchResponse::decode(message.map_err(client_status)?)

@@ -1,6 +1,6 @@
 //! Tells a kube-apiserver how far its watches are, before it asks.
 //!
-//! An API server answers consistent lists from its cache. It first reads the current revision, with a get of the watched
+//! An API server serves consistent lists from its cache. It first reads the current revision, with a get of the watched
 //! prefix. Then it waits until its watch has reached that revision. When nothing changes there, only a progress notice
 //! shows that, and the API server asks for one up to 100 ms later. Here the progress follows the get.
 

@@ -18,7 +18,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// How long the followed cluster may take to report its revision. Clients wait 2 s for the status.
 const SOURCE_PATIENCE: Duration = Duration::from_secs(1);
-/// Said by a member that cannot follow.
+/// Returned by a member that cannot follow.
 const NO_SOURCE: &str =
     "there is no cluster to follow: this member was started without --follow-endpoints";
 

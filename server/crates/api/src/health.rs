@@ -1,6 +1,6 @@
 //! The gRPC health service: the service name `""` only, as etcd has it.
 //!
-//! It answers SERVING while the process runs. A learner refuses it, as in etcd, so clients that ask for it go to the
+//! It returns SERVING while the process runs. A learner refuses it, as in etcd, so clients that ask for it go to the
 //! voters.
 
 use std::collections::HashMap;
@@ -13,7 +13,7 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
 use crate::admission::{Call, StreamCall};
 
-/// A question for the states of all services. tonic's descriptions are older than it.
+/// A request for the states of all services. tonic's descriptions are older than it.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct HealthListRequest {}
 
@@ -46,7 +46,7 @@ pub async fn watch(
 ) -> Result<BoxStream<'static, Result<HealthCheckResponse, Status>>, Status> {
     let status = match &*request.service {
         "" => ServingStatus::Serving,
-        // It might come later, says the protocol; so the stream stays open.
+        // By the protocol it might come later, so the stream stays open.
         _ => ServingStatus::ServiceUnknown,
     };
     let end = call.member().replication.drained();

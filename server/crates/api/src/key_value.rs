@@ -34,7 +34,7 @@ const FIRST_CHUNK_KEYS: usize = 10;
 /// to the blocking pool, where it blocks no other request.
 const INLINE_KEYS_MAX: i64 = 1000;
 
-/// A learner answers reads of its own state.
+/// A learner serves reads of its own state.
 pub fn on_learner(request: &RangeRequest) -> bool {
     request.serializable
 }

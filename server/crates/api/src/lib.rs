@@ -6,7 +6,7 @@
 //! lock, …  ───┘   (the table)   └─ cluster, maintenance              ─► member
 //! ```
 //!
-//! A row of [`methods`] names the checks that a call must pass and the function that answers it. The functions
+//! A row of [`methods`] names the checks that a call must pass and the function that handles it. The functions
 //! validate in etcd's order, ask the keyspace or the member, and keep nothing.
 
 mod admission;

@@ -120,7 +120,7 @@ pub fn answered() -> impl Iterator<Item = &'static str> {
 }
 
 impl Services {
-    /// Answers a call that `remote` made. `None`: it came through a Unix socket, or from this process itself.
+    /// Handles a call that `remote` made. `None`: it came through a Unix socket, or from this process itself.
     pub fn call(&self, request: Request<RequestBody>, remote: Option<SocketAddr>) -> Answer {
         let path = request.uri().path();
         match METHODS.iter().find(|method| method.rpc.path() == path) {

@@ -45,7 +45,7 @@ impl Services {
         }))
     }
 
-    /// The member that answers.
+    /// The member that responds.
     pub fn member(&self) -> &Arc<Member> {
         &self.0.member
     }

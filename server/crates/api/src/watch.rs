@@ -31,7 +31,7 @@ use crate::Services;
 use crate::admission::{AllowedClients, StreamCall};
 use crate::early_progress::WatchedStream;
 
-/// Bytes of responses that go into one HTTP/2 data frame before the connection gets its turn.
+/// Bytes of responses that go into one HTTP/2 data frame before the connection may send it.
 const FRAME_BYTES_MAX: usize = 256 * 1024;
 
 /// The reason of a watch that its client's limit refuses, as a status is printed in Go.
@@ -201,9 +201,9 @@ impl WatchBody {
         true
     }
 
-    /// Takes in what the client asks, until it has nothing more to say for now.
+    /// Takes in what the client asks, until it has nothing more to send for now.
     fn poll_requests(&mut self, context: &mut Context<'_>) {
-        // A client that does not read its answers is not listened to either.
+        // A client that does not read its responses is not listened to either.
         while self.poll_permission(context)
             && self.outputs.takes_requests()
             && let Some(requests) = &mut self.requests
@@ -320,7 +320,7 @@ fn refusal(error: EtcdError) -> String {
 fn trailers(status: &Status) -> HeaderMap {
     let mut headers = HeaderMap::with_capacity(2);
     if status.add_header(&mut headers).is_err() {
-        // The text had characters that no header takes; the code alone still says what to do.
+        // The text had characters that no header takes; the code alone still tells the client what to do.
         headers.insert(
             HeaderName::from_static("grpc-status"),
             HeaderValue::from(status.code() as i32),

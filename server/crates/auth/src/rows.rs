@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-/// Row that says whether authentication is on: one byte, 1 or 0. Missing: off.
+/// Row that records whether authentication is on: one byte, 1 or 0. Missing: off.
 pub const ENABLED_ROW: Bytes = Bytes::from_static(b"enabled");
 /// Row of the auth revision: 8 bytes, big endian. Missing: 1.
 pub const REVISION_ROW: Bytes = Bytes::from_static(b"revision");

@@ -47,7 +47,7 @@ pub struct Certificate {
     pub(crate) signature: Signature,
     /// Version 1 or 2, which have no extensions.
     pub(crate) is_old: bool,
-    /// Whether it is an authority; nothing when it does not say so.
+    /// Whether it is an authority; nothing when it does not state it.
     pub(crate) is_authority: Option<bool>,
     pub(crate) path_length_max: Option<u32>,
     pub(crate) may_sign_certificates: bool,

@@ -15,7 +15,7 @@ use crate::{Authorities, Usage, schemes, verify_tls12, verify_tls13};
 /// How a client of gRPC speaks TLS when its certificates are in memory.
 ///
 /// # Errors
-/// The library knows no version of TLS, which does not happen.
+/// The library supports no version of TLS, which does not happen.
 pub fn client_config(authorities: Authorities, own: CertifiedKey) -> Result<ClientConfig, Error> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let verifier = server_verifier(move |shown, intermediates, host, now| {

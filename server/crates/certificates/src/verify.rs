@@ -226,7 +226,7 @@ impl Certificate {
         self.raw_subject == other.raw_subject && self.key == other.key && self.names == other.names
     }
 
-    /// Whether this one says that it was signed with another key than that of `issuer`.
+    /// Whether this one states that it was signed with another key than that of `issuer`.
     fn names_another_key(&self, issuer: &Self) -> bool {
         let (named, key) = (&self.issuer_key_id, &issuer.key_id);
         named.is_some() && key.is_some() && named != key
@@ -294,7 +294,7 @@ mod tests {
             let (_, shown) = authority("client", Some(&issuer));
             let refused = verify(&trusted, &shown, std::slice::from_ref(&sent));
             let refused = refused.expect_err("it is not trusted");
-            // It would say which key has not signed.
+            // It would report which key has not signed.
             assert!(!refused.contains("possibly because"), "{refused}");
         }
     }

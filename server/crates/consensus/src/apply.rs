@@ -1,4 +1,4 @@
-//! Drives the state machine: one OS thread that applies, installs and answers, in order.
+//! Drives the state machine: one OS thread that applies, installs and responds, in order.
 //!
 //! ```text
 //! openraft's worker ── chunks ──> apply thread ── StateMachine::apply ── responders
@@ -299,7 +299,7 @@ pub(crate) type RaftNode = openraft::Raft<TypeConfig, StateMachineAdapter>;
 /// The state machine as openraft sees it.
 pub struct StateMachineAdapter {
     state_machine: Arc<dyn StateMachine>,
-    /// Says from where on a follower can be sent entries instead of a snapshot.
+    /// Reports from where on a follower can be sent entries instead of a snapshot.
     log: Arc<dyn EntryLog>,
     applier: Arc<Applier>,
     execution: Execution,
@@ -391,7 +391,7 @@ impl StateMachineAdapter {
         match &self.execution {
             Execution::Thread { jobs, unfinished, .. } if !self.execution.is_inline(&job) => {
                 unfinished.fetch_add(1, Ordering::Relaxed);
-                // Fails only when the thread has ended; then the receiver says so.
+                // Fails only when the thread has ended; then the receiver reports it.
                 let _ = jobs.send((job, done)).await;
             }
             Execution::Thread { .. } | Execution::Inline => {
@@ -411,7 +411,7 @@ async fn finish(result: oneshot::Receiver<Result<(), StateMachineError>>) -> io:
     }
 }
 
-/// Answers a proposer, with nothing when it is dropped.
+/// Responds to a proposer, with nothing when it is dropped.
 struct Answer {
     responder: Option<ApplyResponder<TypeConfig>>,
     position: LogPosition,
@@ -422,7 +422,7 @@ impl Answer {
     fn into_responder(mut self) -> Responder {
         Box::new(move || {
             if let Some(responder) = self.responder.take() {
-                // Published first: the receiver of the answer may ask at once how far this member is.
+                // Published first: the receiver of the response may ask at once how far this member is.
                 self.clock.publish(self.position);
                 responder.send(Applied(Some(self.position)));
             }

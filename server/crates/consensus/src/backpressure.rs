@@ -1,7 +1,7 @@
 //! Lets proposals wait when the disk or the other members do not keep up.
 //!
 //! The log never blocks its caller, and ends the member when far too much waits for the disk. So proposals wait
-//! before they enter the core, as they do in etcd: a client sees a slow answer, and `request timed out` when it
+//! before they enter the core, as they do in etcd: a client sees a slow response, and `request timed out` when it
 //! takes too long.
 
 use std::sync::Arc;
@@ -12,18 +12,18 @@ use tokio::time::Instant;
 
 use crate::entry_log::EntryLog;
 
-/// Memory of a proposal beside its command: the entry, the answer, their places in queues.
+/// Memory of a proposal beside its command: the entry, the response, their places in queues.
 const PROPOSAL_OVERHEAD_BYTES: usize = 512;
 /// Pause before the log is asked again whether it has caught up.
 const LOG_PAUSE: Duration = Duration::from_millis(10);
-/// How often the log says that the disk is too slow.
+/// How often the log reports that the disk is too slow.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Where proposals wait for their turn.
+/// Where proposals wait in order.
 pub(crate) struct ProposalGate {
     log: Arc<dyn EntryLog>,
     bytes_max: usize,
-    /// Bytes that further proposals may take. A proposal gives them back with its answer, not when its client
+    /// Bytes that further proposals may take. A proposal gives them back with its response, not when its client
     /// gives up: the core still has the command.
     room: Arc<Semaphore>,
     /// Held by the proposal that is next when there is no room, so that one asks the log and not thousands. Holds
@@ -39,7 +39,7 @@ impl ProposalGate {
     }
 
     /// Waits until a command of so many bytes may enter the core. What it returns is kept until the command has
-    /// its answer.
+    /// its response.
     pub(crate) async fn enter(&self, command_bytes: usize) -> OwnedSemaphorePermit {
         // A command that is larger than all the room goes alone.
         let bytes = (command_bytes + PROPOSAL_OVERHEAD_BYTES).min(self.bytes_max) as u32;

@@ -1,12 +1,12 @@
-//! Answers on their way back to the thread that asked.
+//! Responses on their way back to the thread that asked.
 //!
 //! Waking a task of another thread costs a system call and a change of thread, and a task that is
-//! woken alone also writes its answer to its socket alone. So an answer does not wake its task: it
+//! woken alone also writes its response to its socket alone. So a response does not wake its task: it
 //! leaves the task's waker in the [`Mailbox`] of the asking thread, which is woken once for a whole
 //! batch and wakes its own tasks itself.
 //!
 //! ```text
-//! apply thread ── Batch: answer, answer, answer ──> Mailbox ── one wake-up ──> client thread ──> tasks
+//! apply thread ── Batch: response, response, response ──> Mailbox ── one wake-up ──> client thread ──> tasks
 //! ```
 
 use std::cell::RefCell;
@@ -32,7 +32,7 @@ struct Collected {
     deliveries: Vec<(Arc<Mailbox>, Waker)>,
 }
 
-/// Where a thread gets the wakers of its tasks that have an answer.
+/// Where a thread gets the wakers of its tasks that have a response.
 pub struct Mailbox {
     state: Mutex<MailboxState>,
 }
@@ -45,9 +45,9 @@ struct MailboxState {
 }
 
 impl Mailbox {
-    /// Gives the current thread a mailbox; to be called inside its own current-thread runtime. Answers
-    /// to whatever is asked on this thread from now on come through it, for as long as the runtime
-    /// lives.
+    /// Gives the current thread a mailbox; to be called inside its own current-thread runtime.
+    /// Responses to whatever is asked on this thread from now on come through it, for as long as the
+    /// runtime lives.
     pub fn open() {
         let mailbox = Arc::new(Self { state: Mutex::default() });
         tokio::spawn(Collector { mailbox: mailbox.clone(), taken: Vec::new() });
@@ -94,9 +94,9 @@ impl Future for Collector {
     }
 }
 
-/// While it lives, answers that this thread gives are collected; they leave when it is dropped.
+/// While it lives, responses that this thread gives are collected; they leave when it is dropped.
 ///
-/// Must not live across a wait: receivers wait for the answers that it holds back.
+/// Must not live across a wait: receivers wait for the responses that it holds back.
 pub struct Batch(PhantomData<*const ()>);
 
 impl Batch {
@@ -127,21 +127,21 @@ impl Drop for Batch {
     }
 }
 
-/// One answer; the sending half.
+/// One response; the sending half.
 ///
-/// If it is dropped without an answer, the receiver gets an error.
+/// If it is dropped without a response, the receiver gets an error.
 pub struct Sender<T> {
     slot: Option<Arc<Slot<T>>>,
-    /// Released with the answer, even if no receiver waits for it any more.
+    /// Released with the response, even if no receiver waits for it any more.
     _reserved: Option<OwnedSemaphorePermit>,
 }
 
-/// One answer; the receiving half, a future.
+/// One response; the receiving half, a future.
 pub struct Receiver<T> {
     slot: Arc<Slot<T>>,
 }
 
-/// There will be no answer: the sender was dropped.
+/// There will be no response: the sender was dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the request was dropped")]
 pub struct Dropped;
@@ -157,12 +157,12 @@ struct SlotState<T> {
     abandoned: bool,
 }
 
-/// A question of the current thread.
+/// A request of the current thread.
 pub fn question<T>() -> (Sender<T>, Receiver<T>) {
     question_with(None)
 }
 
-/// A question that keeps `reserved` until it is answered or dropped.
+/// A request that keeps `reserved` until it gets its response or is dropped.
 pub fn question_with<T>(reserved: Option<OwnedSemaphorePermit>) -> (Sender<T>, Receiver<T>) {
     let slot = Arc::new(Slot {
         mailbox: Mailbox::current(),
@@ -173,7 +173,7 @@ pub fn question_with<T>(reserved: Option<OwnedSemaphorePermit>) -> (Sender<T>, R
 }
 
 impl<T> Sender<T> {
-    /// Sends the answer. No effect if the receiver was dropped.
+    /// Sends the response. No effect if the receiver was dropped.
     pub fn send(mut self, answer: T) {
         if let Some(slot) = self.slot.take() {
             slot.complete(Ok(answer));

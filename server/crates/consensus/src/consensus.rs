@@ -499,7 +499,7 @@ impl Consensus {
         }
     }
 
-    /// The term of the last applied entry, with all answers to earlier ones given.
+    /// The term of the last applied entry, with all responses to earlier ones given.
     pub fn applied_term(&self) -> AppliedTerm {
         self.inner.applied.term()
     }
@@ -624,7 +624,7 @@ impl Consensus {
         let _ = inner.raft.trigger().elect(true).await;
     }
 
-    /// Waits until a voter that answers has almost the whole log.
+    /// Waits until a voter that responds has almost the whole log.
     async fn caught_up(&self, member: u64) -> Result<(), TransferError> {
         let inner = &*self.inner;
         let mut changes = inner.raft.data_metrics();
@@ -671,7 +671,7 @@ impl Consensus {
     }
 
     /// Stops the core, the peers and the apply thread, and closes the log. Does not transfer the
-    /// leadership. Calls that are under way answer `Stopped`.
+    /// leadership. Calls that are under way return `Stopped`.
     pub async fn shutdown(&self) {
         let inner = &*self.inner;
         inner.fatal.disarm();

@@ -104,7 +104,7 @@ impl PeerCounters {
         self.round_trip_micros.store(new.max(1), Ordering::Relaxed);
     }
 
-    /// Notes that an answer takes longer than this.
+    /// Notes that a response takes longer than this.
     pub(crate) fn raise_round_trip(&self, waited: Duration) {
         let micros = waited.as_micros().min(u128::from(u64::MAX)) as u64;
         self.round_trip_micros.fetch_max(micros, Ordering::Relaxed);
@@ -208,7 +208,8 @@ pub struct PeerCounterValues {
     pub connects: u64,
     /// Connections that could not be made.
     pub connect_failures: u64,
-    /// Moving average of the time from an append or heartbeat to its answer; `None`: not measured.
+    /// Moving average of the time from an append or heartbeat to its response; `None`: not
+    /// measured.
     pub round_trip: Option<Duration>,
     /// Snapshots on their way to it.
     pub snapshots_sent: TransferValues,

@@ -5,7 +5,7 @@ use std::time::Duration;
 /// Why consensus could not be started.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The options contradict each other; the text says which.
+    /// The options contradict each other; the text names which.
     #[error("invalid consensus options: {0}")]
     Options(String),
     /// The log or the state machine could not be read, or the two contradict each other.
@@ -91,7 +91,7 @@ pub enum ReadIndexError {
     /// The term or the leader changed while the round was under way (etcd #20418).
     #[error("leader changed")]
     LeaderChanged,
-    /// The leader or a quorum did not answer in time.
+    /// The leader or a quorum did not respond in time.
     #[error("the leader did not answer in time")]
     TimedOut,
     /// This member's consensus has stopped.
@@ -122,7 +122,7 @@ pub enum TransferError {
     Stopped,
 }
 
-/// Why a call of another member has no answer.
+/// Why a call of another member has no response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PeerError {
     /// The call was not sent: there is no connection to the member.
@@ -136,7 +136,7 @@ pub enum PeerError {
     /// The connection broke after the call was sent; the call may have been executed.
     #[error("the connection was lost")]
     ConnectionLost,
-    /// No answer in time; the call may have been executed.
+    /// No response in time; the call may have been executed.
     #[error("the call timed out")]
     TimedOut,
     /// The called member's handler failed with this text.

@@ -2,8 +2,8 @@
 //!
 //! openraft's leader is the one of the last vote: an isolated follower would name a dead leader for
 //! ever, and an isolated leader itself. Here a leader is one with whom there was contact within an
-//! election timeout: on a follower an accepted append or heartbeat, on a leader an answer of a
-//! majority.
+//! election timeout: on a follower an accepted append or heartbeat, on a leader a response of a
+//! quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,13 +24,13 @@ use crate::status::{ConsensusStatus, PeerProgress};
 
 type Watched<T> = WatchReceiverOf<TypeConfig, T>;
 
-/// How long no member votes for another leader after it last heard its own, and a leader takes proposals after it last heard from a
-/// quorum.
+/// How long no member votes for another leader after it last had contact with its own, and a leader takes proposals after it last
+/// had contact with a quorum.
 pub(crate) fn lease(election_timeout: Duration) -> Duration {
     election_timeout * 5 / 4
 }
 
-/// The leader that this member last heard from.
+/// The leader that this member last had contact with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct LeaderContact {
     leader: u64,
@@ -80,7 +80,7 @@ impl Contact {
     }
 }
 
-/// Since when this member leads, and since when its peers answer.
+/// Since when this member leads, and since when its peers respond.
 #[derive(Default)]
 struct OwnTerm {
     term: u64,
@@ -145,7 +145,7 @@ impl Leadership {
     }
 
     /// Notes that this leader transfers its leadership. From then on openraft takes no writes and sends no heartbeats, so
-    /// that the others elect a leader if the chosen member does not answer.
+    /// that the others elect a leader if the chosen member does not respond.
     pub(crate) fn hand_over(&self, term: u64) {
         self.handed_over_in.store(term, Ordering::Relaxed);
     }
@@ -171,7 +171,7 @@ impl Leadership {
     }
 
     /// Whether a quorum has answered this leader within its lease. Otherwise openraft takes no proposals. Over a long distance, the
-    /// answer to the next heartbeat may be on its way.
+    /// response to the next heartbeat may be on its way.
     pub(crate) fn is_confirmed(&self, role: Role) -> bool {
         let lease = lease(self.election_timeout);
         let answered_at = self.data.borrow_watched().last_quorum_acked;

@@ -108,7 +108,7 @@ impl RaftLogReader<TypeConfig> for LogAdapter {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
-        // Not clipped at the front: openraft asks for entries that the log must have, and an answer
+        // Not clipped at the front: openraft asks for entries that the log must have, and a response
         // that begins later would be taken for a purged log.
         let was_on_disk = self.log.is_only_on_disk(start);
         match self.read_part(start, end).await {

@@ -43,7 +43,7 @@ pub struct ConsensusOptions {
     /// are; default 512 MiB. Entries that no snapshot has stay in any case.
     pub log_bytes_max: u64,
     /// Bytes of commands that may be under way in each of three places; default 64 MiB. Proposals wait while this
-    /// much has no answer yet, or waits for this member's disk. A follower is sent no more while this much
+    /// much has no response yet, or waits for this member's disk. A follower is sent no more while this much
     /// waits for its disk.
     pub in_flight_bytes_max: usize,
     /// How long a membership change may take before its outcome is reported as unknown;

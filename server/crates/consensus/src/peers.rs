@@ -61,7 +61,7 @@ pub type BoxedStream = Box<dyn PeerStream>;
 
 /// Calls from consensus to its owner.
 pub trait PeerHandler: Send + Sync + 'static {
-    /// Answers [`crate::Consensus::call_peer`] of another member.
+    /// Handles [`crate::Consensus::call_peer`] of another member.
     ///
     /// Called and polled on the Raft thread: it must never block, and work that takes more than
     /// some microseconds belongs on a runtime of the owner.

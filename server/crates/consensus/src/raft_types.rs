@@ -71,7 +71,7 @@ impl fmt::Display for Command {
     }
 }
 
-/// Where an entry stands that was applied. `None`: the state machine did not say that it was.
+/// Where an entry stands that was applied. `None`: the state machine did not report that it was.
 #[derive(Clone, Copy, Debug)]
 pub struct Applied(pub Option<LogPosition>);
 

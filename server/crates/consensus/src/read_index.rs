@@ -6,8 +6,8 @@ use crate::completion;
 use crate::error::ReadIndexError;
 use crate::status::ReadIndex;
 
-/// Readers that may wait for a round. Beyond it they wait for their place, and so for a later round: their answer is
-/// as fresh and comes later.
+/// Readers that may wait for a round. Beyond it they wait for their place, and so for a later round: their response
+/// is as fresh and comes later.
 pub(crate) const WAITERS_MAX: usize = 16_384;
 
 /// A reader that waits.

@@ -1,7 +1,7 @@
 //! Linearizable reads: readers gather while a round is under way, and join the next one.
 //!
 //! ```text
-//! waiters -> [round open] -> start: take all waiters, ask a quorum or the leader -> answer all
+//! waiters -> [round open] -> start: take all waiters, ask a quorum or the leader -> respond to all
 //!                            meanwhile new waiters gather for the next round
 //! ```
 //!
@@ -9,7 +9,7 @@
 //! than the reader.
 //!
 //! A leader notes what is committed, and asks the other voters whether they have promised their vote to a later leader. When a
-//! majority has not, all that was acknowledged before the round had been committed by this leader.
+//! quorum has not, all that was acknowledged before the round had been committed by this leader.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -99,8 +99,8 @@ async fn round(context: &RoundContext) -> Result<ReadIndex, ReadIndexError> {
         let timeout = 2 * context.timeout;
         context.peers.read_index(leader, timeout).await?
     };
-    // The answer and the change can arrive together, and then the answer may be the old leader's
-    // (etcd #20418): only what holds after the answer counts.
+    // The response and the change can arrive together, and then the response may be the old leader's
+    // (etcd #20418): only what holds after the response counts.
     let after = context.leadership.role();
     let unchanged = after.term == before.term && after.leader == before.leader;
     if !unchanged || answer.term != before.term {

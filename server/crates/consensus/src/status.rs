@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use crate::state_machine::LogPosition;
 
-/// The answer to [`crate::Consensus::read_index`].
+/// The response to [`crate::Consensus::read_index`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadIndex {
     /// A read that sees everything up to here is linearizable; give it to
     /// [`crate::Consensus::wait_applied`].
     pub index: Option<LogPosition>,
-    /// Term in which the leader answered.
+    /// Term in which the leader responded.
     pub term: u64,
 }
 
@@ -46,8 +46,8 @@ pub struct PeerProgress {
     pub id: u64,
     /// Last entry known to be in its log.
     pub matched: Option<LogPosition>,
-    /// Time since it last answered; `None`: never in this term.
+    /// Time since it last responded; `None`: never in this term.
     pub last_contact: Option<Duration>,
-    /// How long it has been answering without a break; `None`: it does not answer.
+    /// How long it has been responding without a break; `None`: it does not respond.
     pub active_for: Option<Duration>,
 }

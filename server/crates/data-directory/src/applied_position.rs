@@ -46,7 +46,7 @@ pub fn decode(stored: Bytes) -> Result<AppliedState, prost::DecodeError> {
 /// Reads the row of a member's own store. `None`: nothing was applied.
 ///
 /// # Errors
-/// The row is damaged. The text says what to do.
+/// The row is damaged. The text explains what to do.
 pub fn decode_row(stored: Option<Bytes>) -> Result<AppliedState, EngineError> {
     decode(stored.unwrap_or_default()).map_err(|error| {
         EngineError::Storage(format!(

@@ -66,7 +66,7 @@ fn rename(from: &Path, to: &Path) -> Result<(), EngineError> {
 }
 
 /// Whether a directory could not be moved because there is one of that name. File systems differ in how
-/// they say it.
+/// they report it.
 fn is_taken(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::DirectoryNotEmpty | io::ErrorKind::AlreadyExists)
 }
@@ -198,7 +198,7 @@ impl EngineDirectory {
     }
 
     /// Makes a durable copy of `engine`, from which a follower can begin. Writes go on meanwhile: the copy
-    /// itself says how far it reaches.
+    /// itself records how far it reaches.
     ///
     /// # Errors
     /// When the engine or the disk fails.

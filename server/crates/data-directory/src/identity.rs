@@ -47,7 +47,7 @@ fn path(member_directory: &Path) -> PathBuf {
 /// Reads the identity; `None` for a new data directory.
 ///
 /// # Errors
-/// When the file cannot be read or is damaged; the text says what to do.
+/// When the file cannot be read or is damaged; the text explains what to do.
 pub fn read(member_directory: &Path) -> io::Result<Option<Identity>> {
     let path = path(member_directory);
     let bytes = match fs::read(&path) {

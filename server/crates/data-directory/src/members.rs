@@ -21,7 +21,7 @@ pub const DOWNGRADE_KEY: &[u8] = b"downgrade";
 /// One state of the directory.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Directory {
-    /// Members by id; ordered, as MemberList answers.
+    /// Members by id; ordered, as MemberList returns.
     pub members: BTreeMap<u64, MemberRecord>,
     /// Ids that were removed. Never used again (reusing one can lose acknowledged data).
     pub removed: BTreeSet<u64>,
@@ -105,12 +105,12 @@ impl Directory {
     }
 
     /// The version of the storage format, which follows the cluster's: a member that is to be
-    /// downgraded says so by it. `None` until there is one.
+    /// downgraded announces that with it. `None` until there is one.
     pub fn storage_version(&self) -> Option<Version> {
         self.version().filter(|version| *version != Version::OLDEST)
     }
 
-    /// The storage version that a copy of the store carries. etcd's tools need one, so it is this
+    /// The storage version that a snapshot carries. etcd's tools need one, so it is this
     /// program's until the cluster has decided.
     pub fn storage_version_of_copies(&self) -> String {
         self.storage_version()

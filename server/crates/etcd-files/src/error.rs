@@ -30,7 +30,7 @@ pub enum ImportError {
         /// The error of the operating system.
         source: io::Error,
     },
-    /// The contents cannot be taken over; the text says what to do.
+    /// The contents cannot be taken over; the text explains what to do.
     #[error("{0}")]
     Refused(String),
 }

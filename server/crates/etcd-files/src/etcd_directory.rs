@@ -292,7 +292,7 @@ fn put_aside(source: &EtcdDirectory, wal_directory: Option<&Path>) -> Result<(),
         Some(_) => {}
         None => rename(&source.log_directory, &member.join(KEPT_LOG_FOLDER))?,
     }
-    // Last, because its presence is what says that there is something to put aside.
+    // Last, because its presence shows that there is something to put aside.
     let from = member.join(SNAPSHOT_FOLDER);
     let to = member.join(KEPT_SNAPSHOT_FOLDER);
     rename(&from, &to)?;

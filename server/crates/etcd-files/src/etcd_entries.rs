@@ -42,7 +42,7 @@ pub fn membership_of(directory: &Directory) -> peer::Membership {
     }
 }
 
-/// Whether an entry says something about the members or the version of the cluster.
+/// Whether an entry concerns the members or the version of the cluster.
 pub fn is_about_members(entry: &EtcdEntry) -> bool {
     match &entry.data {
         _ if entry.kind.unwrap_or_default() != NORMAL => true,

@@ -20,7 +20,7 @@ use super::etcd_messages::{
 };
 use crate::format::{BoltBuilder, BuildError, Layout, PageSink};
 
-/// The row of the auth table that says whether authentication is on.
+/// The row of the auth table that records whether authentication is on.
 pub(super) const AUTH_ENABLED_ROW: &[u8] = b"enabled";
 /// The row of the auth revision.
 pub(super) const AUTH_REVISION_ROW: &[u8] = b"revision";

@@ -75,7 +75,7 @@ pub struct NewMember {
 /// Treatment of authentication in an import. Users and roles are kept in any case.
 #[derive(Clone, Debug, Default)]
 pub enum RestoredAuth {
-    /// It is as the database says.
+    /// It is as the database records it.
     #[default]
     Kept,
     /// It is off.

@@ -5,7 +5,7 @@
 //! bbolt file, etcd's data directory ─► import ─► engine
 //! ```
 //!
-//! [`format`] knows what stands in a file and not what it means; the other modules know what it means.
+//! [`format`] reads what stands in a file; the other modules interpret it.
 
 mod error;
 pub mod etcd_directory;

@@ -39,7 +39,7 @@ use crate::{Follower, LEASES_AT_ONCE};
 
 /// Pause before the source is followed again after an error.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Answers of the watch that may wait to be proposed. Each has up to about 2 MiB.
+/// Responses of the watch that may wait to be proposed. Each has up to about 2 MiB.
 const WAITING_ANSWERS_MAX: usize = 64;
 /// Bytes of changes after which a command takes no more of them.
 const COMMAND_BYTES: usize = 1 << 20;
@@ -66,7 +66,7 @@ type Answers = mpsc::Receiver<Result<WatchResponse, Status>>;
 /// Why the leader does not get on.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum IngestError {
-    /// The source, or this cluster, does not answer as it should. That may pass.
+    /// The source, or this cluster, does not respond as it should. That may pass.
     #[error("a call to the other cluster, or to a quorum of this one, failed: {0}")]
     Request(#[from] RequestError),
     /// Something forbids the change of the authoritative cluster.
@@ -363,7 +363,7 @@ impl Follower {
         Ok(changes)
     }
 
-    /// Has the changes of an answer applied, and of those that wait behind it.
+    /// Has the changes of a response applied, and of those that wait behind it.
     async fn take(
         &self,
         first: Result<WatchResponse, Status>,
@@ -388,7 +388,7 @@ impl Follower {
             bytes += answer.events.iter().map(event_bytes).sum::<usize>();
             events.extend(answer.events);
             next = match answer.fragment {
-                // Its last revision may continue in the next answer. All earlier ones are complete.
+                // Its last revision may continue in the next response. All earlier ones are complete.
                 true => {
                     if bytes >= COMMAND_BYTES {
                         let last = events.split_off(start_of_last_revision(&events));

@@ -43,7 +43,7 @@ pub struct Follower {
     source: Arc<SourceCluster>,
     /// The take-over that this member began, if it goes on.
     own_takeover: Mutex<Option<u64>>,
-    /// How many answers of the watch came.
+    /// How many responses of the watch came.
     came: AtomicU64,
     /// How many watches brought nothing although there were changes, since the last changes came.
     silences: AtomicU32,
@@ -60,7 +60,7 @@ pub struct Follower {
 }
 
 impl Follower {
-    /// Lets a keyspace follow `source`, if and as long as its state says that it does. `directory` is the member's.
+    /// Lets a keyspace follow `source`, if and as long as its state requires it. `directory` is the member's.
     pub fn start(
         keyspace: Arc<Keyspace>,
         source: Arc<SourceCluster>,
@@ -116,7 +116,7 @@ impl Follower {
         }
     }
 
-    /// The newest revision of the source. 0: it does not answer.
+    /// The newest revision of the source. 0: it does not respond.
     pub async fn source_revision(&self) -> i64 {
         let header = self.source.header().await;
         header.map_or(0, |header| header.revision)

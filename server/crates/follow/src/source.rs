@@ -39,13 +39,13 @@ use tonic::Status;
 const MISSING_KEY: &[u8] = b"\0metastore/follow";
 /// Letters of the password that a new user has until it gets its own.
 const PASSWORD_LETTERS: usize = 32;
-/// How long the source may take to answer. Longer than etcd itself gives a request: 7 s.
+/// How long the source may take to respond. Longer than etcd itself gives a request: 7 s.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(8);
 /// For work that takes the longer the more data the source has. Pings show whether it lives.
 pub(crate) const UNLIMITED: Duration = Duration::MAX;
-/// How long a member of the source may take to say whether it leads.
+/// How long a member of the source may take to report whether it leads.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a watch may take to say that its start was compacted; etcd looks every 100 ms.
+/// How long a watch may take to report that its start was compacted; etcd looks every 100 ms.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The followed cluster.
@@ -83,8 +83,8 @@ impl Drop for SnapshotFile {
 type Round = Shared<BoxFuture<'static, Result<i64, EtcdError>>>;
 
 impl SourceCluster {
-    /// The first call connects. Without credentials only a source without users, or one that knows us by our certificate, can
-    /// be followed. With authentication on, the user has to be root there.
+    /// The first call connects. Without credentials only a source without users, or one that identifies us by our
+    /// certificate, can be followed. With authentication on, the user has to be root there.
     pub fn new(cluster: Cluster) -> Arc<Self> {
         Arc::new_cyclic(|itself| Self {
             cluster,
@@ -94,7 +94,7 @@ impl SourceCluster {
         })
     }
 
-    /// A call with one message and one answer.
+    /// A call with one message and one response.
     ///
     /// # Errors
     /// The source's error.
@@ -148,7 +148,7 @@ impl SourceCluster {
         self.cluster.endpoint_count()
     }
 
-    /// Lets calls go to the other endpoints while one of them answers. Without a name, all take turns again.
+    /// Lets calls go to the other endpoints while one of them responds. Without a name, all take turns again.
     pub fn avoid(&self, endpoint: &str) {
         self.cluster.avoid(endpoint);
     }
@@ -270,7 +270,7 @@ impl SourceCluster {
         Ok(snapshot)
     }
 
-    /// The newest revision, by a question that begins after this call. Calls that wait for it share the next one.
+    /// The newest revision, by a request that begins after this call. Calls that wait for it share the next one.
     fn join_round(&self) -> Round {
         let mut next = self.next_round.lock();
         if let Some(round) = &*next {
@@ -381,7 +381,7 @@ impl SourceCluster {
         rpc: &Rpc,
         request: &impl Message,
     ) -> Result<(Answer, i64), RequestError> {
-        // The answers of all of them are a header.
+        // The responses of all of them are a header.
         let answer: AuthEnableResponse = self.ask(rpc, request).await?;
         let revision = revision_of(answer.header.as_ref());
         let applied = AuthApplied { index: 0, auth_revision: 0, revision };

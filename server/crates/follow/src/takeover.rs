@@ -167,7 +167,7 @@ impl Follower {
     }
 
     /// Returns how many bytes each other member uses, and its quota: one that reaches it stops the writes of all. Members that
-    /// do not answer are left out.
+    /// do not respond are left out.
     async fn quotas_of_others(&self) -> Vec<(u64, Option<u64>)> {
         let replication = &self.keyspace.replication;
         let status = replication.status();
@@ -315,7 +315,7 @@ impl Follower {
         };
         let outcome = match reason {
             Ok(last_revision) => Ok(last_revision),
-            // The last step may have been committed although its answer was lost.
+            // The last step may have been committed although its response was lost.
             Err(reason) => match self.give_up(takeover).await {
                 Ok(true) if self.is_last(takeover) => Err(TakeoverError::GivenUp(reason)),
                 Ok(true) => Err(TakeoverError::Refused(self.authoritative_cluster())),

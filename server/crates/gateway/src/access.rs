@@ -44,7 +44,7 @@ impl AccessRules {
     }
 
     /// Refuses writes and websockets of foreign web pages: a browser sends some of them without asking, and only
-    /// keeps the answers from the page.
+    /// keeps the responses from the page.
     fn origin_refusal<B>(&self, request: &Request<B>) -> Option<Answer> {
         let origin = request.headers().get(header::ORIGIN)?;
         let only_asks = matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS)
@@ -81,7 +81,7 @@ impl AccessRules {
             .any(|origin| allows(&self.origins, Some(origin)))
     }
 
-    /// Tells a browser that a page of this origin may see the answer.
+    /// Tells a browser that a page of this origin may see the response.
     pub fn allow_origin(&self, origin: Option<HeaderValue>, headers: &mut HeaderMap) {
         let allowed = match allows(&self.origins, None) {
             true => HeaderValue::from_static(EVERYONE),

@@ -94,7 +94,7 @@ pub struct Ui {
 }
 
 impl Ui {
-    /// Answers a request for one of the web UI's files. `None`: the path is not part of the web UI.
+    /// Handles a request for one of the web UI's files. `None`: the path is not part of the web UI.
     pub fn answer<B>(&self, request: &Request<B>) -> Option<Answer> {
         let path = request.uri().path();
         let file = match path.strip_prefix(PREFIX) {

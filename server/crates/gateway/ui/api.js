@@ -25,7 +25,7 @@ async function send(path, options) {
   const headers = token ? { Authorization: token } : {};
   const response = await fetch(`../${path}`, { headers, cache: "no-store", ...options }).catch((error) => {
     if (error.name !== "TimeoutError") options.signal?.throwIfAborted();
-    // A browser does not say why.
+    // A browser does not report why.
     throw new CallError(0, "This member does not answer.", { cause: error });
   });
   if (response.ok) return response;
@@ -45,7 +45,7 @@ const post = (path, message, signal) => send(`v3/${path}`, { method: "POST", bod
 
 export const call = async (path, message = {}, signal = undefined) => (await post(path, message, signal)).json();
 
-// The messages of a call that answers with many.
+// The messages of a call that responds with many.
 export async function* stream(path, message, signal) {
   const response = await post(path, message, signal);
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();

@@ -51,7 +51,7 @@ export const icon = (name) => h(`svg.icon.${name}`, { viewBox: "0 0 24 24", "ari
 export const facts = (texts) => h("p.facts", texts.map((text) => text && h("span", text)));
 export const bar = (value, most, isBad) => h(isBad ? "span.bar.warn" : "span.bar", { "--share": `${(value / most) * 100}%` });
 
-// Copies a text, and says so on the button. The clipboard's own interface needs TLS, this one does not.
+// Copies a text, and shows that on the button. The clipboard's own interface needs TLS, this one does not.
 export const copy = (text) => ({ currentTarget }) => {
   const field = h("textarea", text);
   currentTarget.after(field);
@@ -84,7 +84,8 @@ export function table(caption, heads, rows) {
     h("tbody", rows.map((row) => h("tr", row.map((cell, column) => h(`td${side(heads[column])}`, { "data-head": heads[column].trim() }, cell))))));
 }
 
-// Does the work that a form asks for, and says in the form how it stands. The fields keep what was typed until the work is done.
+// Does the work that a form asks for, and shows in the form how it stands. The fields keep what was typed until the work is
+// done.
 export async function attempt(form, work) {
   const [state, button] = ["[role=status]", "footer > :last-child"].map((part) => form.querySelector(part));
   if (button.ariaBusy === "true") return false;

@@ -147,7 +147,7 @@ export async function show({ main, parameters: first, signal, status, tell, isRe
   function follow(element, read) {
     let { revision } = status;
     let earliest = 0;
-    // The time that one list took says nothing about the next.
+    // The time that one list took does not predict the next.
     if (element === list) search.addEventListener("input", () => { earliest = 0; });
     document.addEventListener("status", async ({ detail }) => {
       const begin = performance.now();

@@ -1,4 +1,5 @@
-// Work on the cluster. Before anything happens, each says what it does, how long it takes and what clients notice.
+// Work on the cluster. Before anything happens, each shows what it does, how long it takes and what clients
+// notice.
 
 import { call, stream } from "./api.js";
 import { fromBase64 } from "./bytes.js";

@@ -40,8 +40,8 @@ export async function readDeleted(key, signal) {
   return deleted && { ...await read(key, deleted - 1, signal), deleted };
 }
 
-// The state of a key after all writes that the log has, as soon as the cluster answers. A read may be quicker than an earlier write that
-// was not confirmed. So this is a transaction that could write, but has a condition that never holds.
+// The state of a key after all writes that the log has, as soon as the cluster responds. A read may be quicker than an earlier write
+// that was not confirmed. So this is a transaction that could write, but has a condition that never holds.
 async function settle(name, signal) {
   const compare = [{ key: name, target: "VERSION", result: "LESS", version: "0" }];
   const request = { compare, success: [{ request_delete_range: { key: name } }], failure: [{ request_range: { key: name } }] };
@@ -57,7 +57,7 @@ async function settle(name, signal) {
 }
 
 // Writes or, with null, deletes a key while it is as the caller has `seen` it, and keeps its lease. Fails if nothing was written. If an
-// error leaves this open, `report` gets a text for the user, and the result follows when the cluster answers.
+// error leaves this open, `report` gets a text for the user, and the result follows when the cluster responds.
 export async function change(key, seen, bytes, report, signal) {
   const name = encoded(key);
   const compare = [{ key: name, target: "MOD", result: "EQUAL", mod_revision: String(seen.revision) }];

@@ -1,4 +1,4 @@
-// Users and roles, and the question behind them: who may do what with a key?
+// Users, roles, and the permissions that they give on a key.
 
 import { call } from "./api.js";
 import { encode, endOf, fromBase64, show as text } from "./bytes.js";

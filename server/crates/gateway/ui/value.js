@@ -1,4 +1,4 @@
-// Shows what a value says, and what differs between two versions of it.
+// Shows the content of a value, and what differs between two versions of it.
 
 import { asText, isSame } from "./bytes.js";
 import { size } from "./elements.js";
@@ -10,7 +10,7 @@ const HEX_BYTES_MAX = 65536;
 // A form that is so many times longer than the text is not shown.
 const JSON_GROWTH_MAX = 20;
 const SUMMARY_LETTERS_MAX = 160;
-// Fields that change with every other one, and alone when a client says that it is there.
+// Fields that change with every other one, and alone when a client reports that it is there.
 export const BOOKKEEPING = /[gG]eneration$|resourceVersion$|(\b|_)time(stamp)?$|Time(stamp)?$/;
 // The fields of a longer value are not compared for its summary.
 const SUMMARY_BYTES_MAX = 262144;

@@ -1,4 +1,4 @@
-//! Bodies of requests and of answers.
+//! Bodies of requests and of responses.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -18,10 +18,10 @@ pub(crate) const STATUS_OK: HeaderValue = HeaderValue::from_static("0");
 /// Any error, in the form that the libraries below need.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// The longest body that is read before an answer that does not need it.
+/// The longest body that is read before a response that does not need it.
 const ANNOUNCED_BYTES_MAX: u64 = 64 << 10;
 /// A body that is too large is still read to its end, up to this size, and thrown away: a client that
-/// is writing does not look for an answer.
+/// is writing does not look for a response.
 const DISCARDED_BYTES_MAX: usize = 512 << 20;
 /// The longest time for that.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(30);
@@ -47,8 +47,9 @@ impl From<Body> for RequestBody {
 }
 
 impl RequestBody {
-    /// Reads a small body that the answer does not need, when it says how long it is. Behind an answer that comes
-    /// before the body of its request HTTP/2 has to reset the stream, and curl 7.88 then loses the answer.
+    /// Reads a small body that the response does not need, when it declares its length. Behind a response that
+    /// comes before the body of its request HTTP/2 has to reset the stream, and curl 7.88 then loses the
+    /// response.
     pub async fn discard_announced(self) {
         let announced = self.size_hint().exact().unwrap_or(0);
         if (1..=ANNOUNCED_BYTES_MAX).contains(&announced) {
@@ -101,13 +102,13 @@ impl HttpBody for RequestBody {
     }
 }
 
-/// The body of an answer.
+/// The body of a response.
 pub enum ResponseBody {
     /// All bytes at once.
     Whole {
         /// The bytes. Taken when they are sent.
         bytes: Bytes,
-        /// Trailers follow that say that the call succeeded.
+        /// Trailers follow that report that the call succeeded.
         succeeds: bool,
     },
     /// Piece by piece.
@@ -177,7 +178,7 @@ impl HttpBody for ResponseBody {
 
     fn size_hint(&self) -> SizeHint {
         match self {
-            // An answer of gRPC has no length in its headers.
+            // A response of gRPC has no length in its headers.
             Self::Whole { succeeds: true, .. } => SizeHint::default(),
             Self::Whole { bytes, .. } => SizeHint::with_exact(bytes.len() as u64),
             Self::Pieces(body) => body.size_hint(),

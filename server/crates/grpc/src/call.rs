@@ -1,4 +1,4 @@
-//! Unary calls without a framework: reads one message, answers with one.
+//! Unary calls without a framework: reads one message, responds with one.
 //!
 //! A call is 5 to 10 µs cheaper than through tonic. Errors of the framing itself (too large, compressed) get the
 //! codes and texts that grpc-go sends.
@@ -14,20 +14,20 @@ use tonic::{Code, Status};
 use crate::body::{BoxError, RequestBody, ResponseBody};
 use crate::frame::{self, COMPRESSED, PLAIN, PREFIX_BYTES};
 
-/// The content type of every answer to a call.
+/// The content type of every response to a call.
 pub const GRPC_CONTENT_TYPE: HeaderValue = HeaderValue::from_static("application/grpc");
 
-/// The answer to a failed call.
+/// The response to a failed call.
 pub fn failure(status: Status) -> Response<ResponseBody> {
     status.into_http::<tonic::body::Body>().map(|_| ResponseBody::default())
 }
 
-/// The answer to a call that succeeded: a message with its frame, and the trailers.
+/// The response to a call that succeeded: a message with its frame, and the trailers.
 pub fn success(message: Bytes) -> Response<ResponseBody> {
     answer(ResponseBody::Whole { bytes: message, succeeds: true })
 }
 
-/// An answer of gRPC with this body.
+/// A response of gRPC with this body.
 pub fn answer(body: ResponseBody) -> Response<ResponseBody> {
     let mut response = Response::new(body);
     response.headers_mut().insert(header::CONTENT_TYPE, GRPC_CONTENT_TYPE);
@@ -110,7 +110,7 @@ pub fn too_large(bytes: usize, bytes_max: usize) -> Status {
     ))
 }
 
-/// The answer to a call of an RPC that does not exist, with grpc-go's text.
+/// The response to a call of an RPC that does not exist, with grpc-go's text.
 pub fn unknown_rpc(path: &str) -> Response<ResponseBody> {
     let path = path.trim_start_matches('/');
     let (service, method) = path.rsplit_once('/').unwrap_or((path, ""));

@@ -1,4 +1,4 @@
-//! Requests by the version that clients say they have.
+//! Requests by the version that clients report.
 //!
 //! The version is a text that the client chooses, so how many are told apart is bounded. A thread
 //! remembers the version that it saw last: nearly always it is that one again.

@@ -33,7 +33,7 @@ pub fn is_announced<B>(request: &Request<B>) -> bool {
         .is_some_and(|encoding| encoding != "identity" && !encoding.is_empty())
 }
 
-/// Answers a call whose messages may be compressed, as `answer` answers it without compression.
+/// Handles a call whose messages may be compressed, as `answer` handles it without compression.
 pub async fn call<F>(
     mut request: Request<RequestBody>,
     bytes_max: usize,
@@ -82,7 +82,7 @@ impl Unpacking {
         let (flag, message) = take_message(&mut self.received)?;
         Some(match flag {
             COMPRESSED => unpack(&message, self.bytes_max).map(|bytes| framed(PLAIN, &bytes)),
-            // Plain, or no message at all, which the services say.
+            // Plain, or no message at all, which the services report.
             other => Ok(framed(other, &message)),
         })
     }
@@ -135,7 +135,7 @@ fn unpack(message: &[u8], bytes_max: usize) -> Result<Vec<u8>, Status> {
     Ok(bytes)
 }
 
-/// The body of an answer with its messages packed.
+/// The body of a response with its messages packed.
 struct Packing {
     body: ResponseBody,
     received: BytesMut,

@@ -32,7 +32,7 @@ use crate::protocol::{PREFACE, Protocol};
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// Flow-control window of a connection: one slow stream must not stop the others.
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
-/// The longest that a client may take to say what it speaks, and to send the head of an HTTP/1.1
+/// The longest that a client may take to show its protocol, and to send the head of an HTTP/1.1
 /// request: etcd's `ReadHeaderTimeout`.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(300);
 /// Decoded size of the headers of one HTTP/2 request. Tokens are the largest usual ones; a
@@ -44,9 +44,9 @@ const PING_INTERVAL_DEFAULT: Duration = Duration::from_secs(2 * 60 * 60);
 /// Meaning of `--grpc-keepalive-min-time=0`: etcd then leaves the choice to grpc-go.
 const GRPC_PING_INTERVAL_MIN: Duration = Duration::from_secs(5 * 60);
 
-/// Answers the requests of connections.
+/// Handles the requests of connections.
 pub trait ConnectionService: Send + Sync + 'static {
-    /// Answers a request that came from `remote` to a socket for this traffic.
+    /// Handles a request that came from `remote` to a socket for this traffic.
     fn call(
         self: &Arc<Self>,
         request: Request<RequestBody>,
@@ -143,7 +143,7 @@ impl HttpOptions {
         let mut http2 = http2::Builder::new(PollFirst);
         http2
             .timer(TokioTimer::new())
-            // Answers to gRPC requests have none in etcd; `HttpService` gives it to all others.
+            // Responses to gRPC requests have none in etcd; `HttpService` gives it to all others.
             .auto_date_header(false)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
@@ -199,7 +199,7 @@ async fn within_header_timeout<T>(work: impl Future<Output = io::Result<T>>) -> 
     }
 }
 
-/// Answers a request. Not generic, so that this crate compiles all of hyper and not its users.
+/// Handles a request. Not generic, so that this crate compiles all of hyper and not its users.
 type Answer = dyn Fn(
         Request<RequestBody>,
         Option<SocketAddr>,
@@ -217,7 +217,7 @@ pub struct Serving {
 }
 
 impl Serving {
-    /// Lets `service` answer.
+    /// Lets `service` respond.
     pub fn new(service: impl ConnectionService, options: &ConnectionOptions) -> Self {
         let service = Arc::new(service);
         Self {
@@ -234,7 +234,7 @@ impl Serving {
         has_to_end(&mut self.draining.subscribe()).await;
     }
 
-    /// Tells all clients to leave, and waits until they have the answers to what they had asked.
+    /// Tells all clients to leave, and waits until they have the responses to what they had asked.
     pub async fn drain(&self) {
         self.draining.send_replace(true);
         self.draining.closed().await;
@@ -410,7 +410,7 @@ async fn serve_http(
         Protocol::Http1 if traffic == Traffic::Grpc => {
             Err("HTTP/1.1 on a port for gRPC".to_owned())
         }
-        // A second handshake inside TLS is nonsense, which HTTP/1.1 answers as such.
+        // A second handshake inside TLS is nonsense, which HTTP/1.1 rejects as such.
         Protocol::Http1 | Protocol::Tls => {
             let connection = options.http1.serve_connection(TokioIo::new(stream), service);
             let shut_down = http1::UpgradeableConnection::graceful_shutdown;

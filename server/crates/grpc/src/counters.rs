@@ -150,7 +150,7 @@ impl CountedCall {
         }
     }
 
-    /// Runs what answers the call, inside its span if there is one. Give it a pinned future: the future of
+    /// Runs what handles the call, inside its span if there is one. Give it a pinned future: the future of
     /// this function holds its argument twice.
     pub async fn run<F: Future>(&self, answer: F) -> F::Output {
         match &self.span {
@@ -199,7 +199,7 @@ impl Drop for CountedCall {
     }
 }
 
-/// Counts a call that tonic answers: its messages in both directions and its end.
+/// Counts a call that tonic handles: its messages in both directions and its end.
 pub async fn observe<F, Fut>(
     rpc: &'static Rpc,
     request: Request<RequestBody>,
@@ -218,7 +218,7 @@ where
         })
     });
     let (parts, inner) = call.run(pin!(serve(request))).await.into_parts();
-    // An answer without a body has its status in the headers.
+    // A response without a body has its status in the headers.
     if let Some(status) = Status::from_header_map(&parts.headers) {
         call.end(status.code());
     }
@@ -303,7 +303,7 @@ impl Body for CountedRequestBody {
     }
 }
 
-/// The body of an answer whose messages are counted, and with it the end of the call.
+/// The body of a response whose messages are counted, and with it the end of the call.
 struct CountedResponseBody {
     inner: tonic::body::Body,
     call: CountedCall,

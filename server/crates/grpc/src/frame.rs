@@ -29,7 +29,7 @@ pub fn take_message(received: &mut BytesMut) -> Option<(u8, Bytes)> {
 /// Writes flag and length of the message that follows.
 pub fn put_prefix(flag: u8, length: usize, buffer: &mut BytesMut) {
     buffer.put_u8(flag);
-    // No message has 4 GiB: requests are limited, and a larger answer does not fit into memory.
+    // No message has 4 GiB: requests are limited, and a larger response does not fit into memory.
     buffer.put_u32(u32::try_from(length).unwrap_or(u32::MAX));
 }
 

@@ -24,7 +24,7 @@ const CREDENTIAL_HEADERS: [&str; 2] = ["authorization", "token"];
 
 /// Services that can be called.
 pub trait Callee: Clone + Send + Sync + 'static {
-    /// Answers a call.
+    /// Handles a call.
     fn answer(&self, request: Request<RequestBody>) -> BoxFuture<'static, Response<ResponseBody>>;
 }
 
@@ -53,7 +53,7 @@ impl<S: Callee> Caller<S> {
         Self::new(services, credentials, extensions.clone())
     }
 
-    /// A call with one message and one answer.
+    /// A call with one message and one response.
     ///
     /// # Errors
     /// The status that a client would get.
@@ -87,7 +87,7 @@ pub fn one_message(message: &impl Message) -> Body {
     Body::new(Full::new(frame::encode(message)))
 }
 
-/// The answers to a call, as they come.
+/// The responses to a call, as they come.
 pub struct Answers {
     body: ResponseBody,
     received: BytesMut,
@@ -97,7 +97,7 @@ pub struct Answers {
 }
 
 impl Answers {
-    /// The answers in a response.
+    /// The messages in an HTTP response.
     pub fn new(response: Response<ResponseBody>) -> Self {
         let (parts, body) = response.into_parts();
         Self {

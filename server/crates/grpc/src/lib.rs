@@ -1,7 +1,7 @@
 //! From a stream of bytes to a gRPC call, and back.
 //!
 //! ```text
-//! stream ─► connection ─► ConnectionService ─► call: reads a message, answers with one
+//! stream ─► connection ─► ConnectionService ─► call: reads a message, responds with one
 //!                          (the program)   └─► counters::observe: counts a stream of messages
 //!
 //! in_process: a call of this program to its own services, without a stream

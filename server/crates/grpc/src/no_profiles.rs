@@ -14,7 +14,7 @@ pub fn start() {
     tracing::warn!("{ADVICE}");
 }
 
-/// The answer to every request: 501, and how to get a program with profiles.
+/// The response to every request: 501, and how to get a program with profiles.
 pub async fn answer(_profile: &str, _query: &str) -> Answer {
     text(StatusCode::NOT_IMPLEMENTED, PLAIN_TEXT, format!("{ADVICE}\n"))
 }

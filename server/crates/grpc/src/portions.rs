@@ -1,4 +1,4 @@
-//! Large answers, handed to a connection piece by piece.
+//! Large responses, handed to a connection piece by piece.
 //!
 //! The streams of an HTTP/2 connection share its window, and the first one gets as much as it asks for. A list that is handed
 //! over whole asks for megabytes, so that an event had to wait for all the lists that its connection carried.
@@ -17,18 +17,18 @@ use crate::protocol::Protocol;
 /// Bytes of a body that are taken at a time: the payload of one frame.
 const PORTION_BYTES: usize = 16 * 1024;
 
-/// The body of an answer, in portions.
+/// The body of a response, in portions.
 pub(crate) struct Portions {
     body: ResponseBody,
     /// Bytes that were taken from the body and not handed over yet.
     rest: Bytes,
     portion_bytes: usize,
-    /// Held until the answer is complete: see [`super::http2::PingCount`].
+    /// Held until the response is complete: see [`super::http2::PingCount`].
     _open_request: Option<Arc<()>>,
 }
 
 impl Portions {
-    /// The body for a connection that speaks this. HTTP/1.1 sends one answer at a time, and clients see its pieces.
+    /// The body for a connection that speaks this. HTTP/1.1 sends one response at a time, and clients see its pieces.
     pub(crate) fn new(
         body: ResponseBody,
         protocol: Protocol,

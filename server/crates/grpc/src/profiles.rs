@@ -11,7 +11,7 @@ use crate::http_answer::{Answer, PLAIN_TEXT, not_found, text};
 
 /// Where the pages are.
 pub const PATH: &str = "/debug/pprof/";
-/// How long samples are taken when the request does not say; Go's.
+/// How long samples are taken when the request does not specify it; Go's.
 const PROFILE_SECONDS: u64 = 30;
 /// The longest time to take samples.
 const PROFILE_SECONDS_MAX: u64 = 3600;

@@ -15,7 +15,7 @@ const TIMEOUT_DIGITS_MAX: usize = 8;
 /// itself, as all gRPC clients do.
 const TIMEOUT_MIN: Duration = Duration::from_micros(10);
 
-/// The answer to a gRPC request that no service gets; `None` for all others.
+/// The response to a gRPC request that no service gets; `None` for all others.
 pub fn refusal<B>(request: &Request<B>) -> Option<Response<ResponseBody>> {
     let timeout = match request.headers().get(TIMEOUT) {
         None => None,
@@ -56,7 +56,7 @@ pub fn is_grpc<B>(request: &Request<B>) -> bool {
     }
 }
 
-/// The answer to a request that is no gRPC, on a port for nothing else.
+/// The response to a request that is no gRPC, on a port for nothing else.
 pub fn not_grpc<B>(request: &Request<B>) -> Response<ResponseBody> {
     let content_type = request
         .headers()

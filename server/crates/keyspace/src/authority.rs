@@ -8,7 +8,7 @@
 //! | upkeep without a client | goes through the log | is left to the members there |
 //!
 //! Another source of truth gets a column here. Only the apply thread asks again (`state.rs`), because the authoritative cluster may
-//! have changed while a request was in the log. It answers [`Answer::Undecided`] then, and the request goes to the other cluster.
+//! have changed while a request was in the log. It returns [`Answer::Undecided`] then, and the request goes to the other cluster.
 
 use std::time::Duration;
 
@@ -36,7 +36,7 @@ const ALARM_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The cluster that is followed, as far as it is asked.
 pub trait Source: Send + Sync {
-    /// Has a request done there. Returns the answer and the revision after it.
+    /// Has a request done there. Returns the response and the revision after it.
     fn execute(&self, request: Request) -> BoxFuture<'_, Result<(Answer, i64), RequestError>>;
 
     /// Its newest revision: nothing that was acknowledged before the call is later.
@@ -130,7 +130,7 @@ impl Keyspace {
         }
     }
 
-    /// Answers when the client can read its change here, or when that takes too long: it was done. `None`: as `forward`.
+    /// Responds when the client can read its change here, or when that takes too long: it was done. `None`: as `forward`.
     async fn answer_when_here(
         &self,
         request: &Request,
@@ -181,7 +181,7 @@ impl Keyspace {
     async fn linearize_copy(&self) -> Result<(), RequestError> {
         self.until_in_step().await?;
         let source = self.source()?;
-        // Another member may know already that this cluster is authoritative. Then only the own log counts.
+        // Another member may treat this cluster as authoritative already. Then only the own log counts.
         let newest = async {
             tokio::select! {
                 newest = source.newest_revision() => newest,
@@ -210,13 +210,13 @@ impl Keyspace {
                     return own().await;
                 }
                 let answer = followed(self.source()?).await?;
-                // Another member may know already that this cluster is authoritative, and that the lease has ended.
+                // Another member may treat this cluster as authoritative already, and have ended the lease.
                 self.replication.linearize().await?;
                 Ok(answer)
             };
             tokio::select! {
                 answer = answer => if self.follows() == follows { return answer },
-                // The cluster that was asked may never answer now.
+                // The cluster that was asked may never respond now.
                 () = self.state.following.until(|| self.follows() != follows) => {}
             }
         }
@@ -230,7 +230,7 @@ impl Keyspace {
         if self.follows() {
             return self.propose(request, &Credentials::None).await;
         }
-        // etcd sends the question through its log; waiting for what was committed sees the same.
+        // etcd sends the request through its log; waiting for what was committed sees the same.
         self.replication.linearize_as_proposal(RequestKind::Alarm).await?;
         Ok(self.state.alarms.list(request.alarm))
     }
@@ -305,7 +305,7 @@ pub fn steps(request: Request) -> Vec<Request> {
     }
 }
 
-/// Whether an answer is that of a change with a revision of its own. The keys of a lease that was revoked do not count:
+/// Whether a response is that of a change with a revision of its own. The keys of a lease that was revoked do not count:
 /// their deletion never counts as a direct write.
 fn has_changed_keys(answer: &Answer) -> bool {
     match answer {

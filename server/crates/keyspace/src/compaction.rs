@@ -120,7 +120,7 @@ impl Compaction {
     /// Waits until everything that a compaction at `revision` made dead is deleted here.
     pub async fn wait_finished(&self, revision: i64) {
         let mut finished = self.finished.subscribe();
-        // The sender lives as long as the node, and no client waits beyond that.
+        // The sender lives as long as the member, and no client waits beyond that.
         let _ = finished.wait_for(|finished| *finished >= revision).await;
     }
 

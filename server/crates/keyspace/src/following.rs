@@ -133,7 +133,7 @@ impl Following {
         self.candidate.subscribe()
     }
 
-    /// The endpoint of the other cluster that hashes its data, and answers nothing else. Empty: there is none.
+    /// The endpoint of the other cluster that hashes its data, and serves nothing else. Empty: there is none.
     pub fn busy_endpoint(&self) -> Arc<String> {
         self.busy_endpoint.load_full()
     }

@@ -55,7 +55,7 @@ const PRIORITY_BACKLOG_ENTRIES_MAX: u64 = 2 * APPLY_BACKLOG_ENTRIES_MAX;
 /// Result of applying a command.
 pub type Applied = Result<Answer, EtcdError>;
 
-/// The answer to a command.
+/// The response to a command.
 #[derive(Clone, Debug)]
 pub enum Answer {
     /// To one of keys and leases.
@@ -102,7 +102,7 @@ pub const DEFAULT_KEYSPACE: u32 = 0;
 
 /// One etcd, as clients ask it.
 pub struct Keyspace {
-    /// The id that answers name.
+    /// The id in the header of responses.
     pub cluster_id: u64,
     /// Its data.
     pub state: Arc<State>,

@@ -35,7 +35,7 @@ pub enum Resource {
     Watches,
     /// Streams of gRPC.
     Streams,
-    /// Bytes of requests that are being answered, and of answers that are not taken yet.
+    /// Bytes of requests that are being served, and of responses that are not taken yet.
     Bytes,
 }
 
@@ -148,7 +148,7 @@ pub struct ListBudget {
     bytes_per_key: AtomicU64,
 }
 
-/// Part of the budget, given back when the answer has been sent.
+/// Part of the budget, given back when the response has been sent.
 pub type ListReservation = OwnedSemaphorePermit;
 
 fn kib(bytes: u64) -> u32 {

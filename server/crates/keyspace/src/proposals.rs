@@ -1,4 +1,4 @@
-//! The requests that become commands, and the type that answers each of them.
+//! The requests that become commands, and the response type of each of them.
 
 use metastore_proto::etcdserverpb::{
     AlarmMember, AlarmRequest, CompactionRequest, CompactionResponse, DeleteRangeRequest,
@@ -19,10 +19,10 @@ pub trait Proposal {
     /// The request in a command.
     fn into_request(self) -> Request;
 
-    /// Its answer.
+    /// Its response.
     ///
     /// # Panics
-    /// The answer is that of another request. The apply thread never gives such an answer.
+    /// The response belongs to another request. The apply thread never gives such a response.
     fn read(answer: Answer) -> Self::Answer;
 }
 

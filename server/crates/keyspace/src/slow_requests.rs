@@ -81,7 +81,7 @@ fn warn(
     );
 }
 
-/// Parts of a unary request that are kept until its answer, in case that takes long.
+/// Parts of a unary request that are kept until its response, in case that takes long.
 pub struct Excerpt {
     /// The encoded request, or its first [`Self::BYTES_MAX`] bytes.
     start: Bytes,
@@ -103,7 +103,7 @@ impl Excerpt {
 }
 
 /// Logs a unary call that took longer than allowed. `request`: `None` when nothing was kept of it.
-/// `answer`: `None` when the call failed, or when its answer is not known here.
+/// `answer`: `None` when the call failed, or when its response is not known here.
 #[cold]
 pub fn warn_of_unary<A: Message + 'static>(
     path: &str,

@@ -45,8 +45,8 @@ pub struct StateOptions {
 
 /// The data of a keyspace.
 ///
-/// The changes of a batch are published in this order: storage, users, quota, leases, watch hub, answers. So a
-/// client that has the answer to its put can read and watch it.
+/// The changes of a batch are published in this order: storage, users, quota, leases, watch hub, responses. So a
+/// client that has the response to its put can read and watch it.
 pub struct State {
     applier: Mutex<Applier>,
     reader: ArcSwap<Reader>,
@@ -180,7 +180,7 @@ pub struct Batch<'a> {
     auth: AuthBatch,
     last_compaction: i64,
     compacts: bool,
-    /// Answers to requests of this member.
+    /// Responses to requests of this member.
     answers: Vec<(u64, Applied)>,
 }
 
@@ -191,7 +191,7 @@ impl<'a> Batch<'a> {
     }
 
     /// Executes the command of the entry `index`, which was proposed in `term`. `is_own`: this member waits for the
-    /// answer. Returns the error that the client gets, if it gets one.
+    /// response. Returns the error that the client gets, if it gets one.
     ///
     /// # Errors
     /// The engine's.
@@ -246,7 +246,7 @@ impl<'a> Batch<'a> {
                 let following = &self.state.following;
                 let counts = following.apply(&mut self.applier, step, term);
                 if counts && step.step() == Step::End && following.follows() {
-                    // From now on the other cluster says which leases have ended.
+                    // From now on the other cluster decides which leases have ended.
                     self.state.leases.load(&self.state.reader())?;
                 }
                 return Ok(Ok(Answer::Takeover(counts)));
@@ -289,7 +289,7 @@ impl<'a> Batch<'a> {
         }
         let change = followed.users_change.as_ref();
         if let Some(request) = change.and_then(|command| command.request.as_ref()) {
-            // An error says that it came by another way already.
+            // An error means that it came by another way already.
             let _ = self.auth.apply(&mut self.applier, request, index);
             following.note_users(&mut self.applier, true);
         }
@@ -333,7 +333,7 @@ pub struct Changed<'a> {
 }
 
 impl Changed<'_> {
-    /// Shows the change to readers and watches, and answers the requests.
+    /// Shows the change to readers and watches, and responds to the requests.
     pub fn publish(self) {
         let Self { state, committed, auth, compacts, answers } = self;
         state.auth.publish(auth);

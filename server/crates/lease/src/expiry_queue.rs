@@ -63,7 +63,7 @@ pub struct LeaseState {
 pub enum Renewal {
     /// The lease lives on for its full TTL (seconds) from now.
     Renewed {
-        /// The granted TTL in seconds: the answer to the client.
+        /// The granted TTL in seconds: the response to the client.
         ttl: i64,
     },
     /// A checkpoint is recorded, and a later leader would use it. Propose a checkpoint of 0 for
@@ -77,7 +77,7 @@ pub enum LeaseError {
     /// Only the leader has the deadlines and the list of leases: ask there.
     #[error("not the leader")]
     NotPrimary,
-    /// There is no such lease: answer TTL 0 to a renewal, TTL −1 to TimeToLive.
+    /// There is no such lease: return TTL 0 to a renewal, TTL −1 to TimeToLive.
     #[error("requested lease not found")]
     NotFound,
     /// The lease has ended and its revoke is under way: wait until it is revoked (then TTL 0) or
@@ -113,7 +113,7 @@ struct Lease {
     deadline: Duration,
     /// Set while a revoke of it was offered and not answered: when it will be offered again.
     offered_until: Option<Duration>,
-    /// A revoke of it was offered in this term. Whatever was answered, it may still be committed.
+    /// A revoke of it was offered in this term. Whatever the response was, it may still be committed.
     is_over: bool,
     /// Tells the entry of this lease from stale ones: of an earlier lease with the same id, or from
     /// before a failed revoke.
@@ -209,7 +209,7 @@ impl ExpiryQueue {
     /// The client is alive: the lease ends one full TTL after `now`.
     ///
     /// # Errors
-    /// See [`LeaseError`]: each variant says what the caller should do.
+    /// See [`LeaseError`]: each variant describes what the caller should do.
     pub fn renew(&mut self, id: i64, now: Duration) -> Result<Renewal, LeaseError> {
         if !self.primary {
             return Err(LeaseError::NotPrimary);
@@ -263,7 +263,7 @@ impl ExpiryQueue {
         }
     }
 
-    /// This member is the leader now. Every lease gets its full TTL (or what its checkpoint says)
+    /// This member is the leader now. Every lease gets its full TTL (or that of its checkpoint)
     /// and `extend` on top, because renewals are not replicated and the old leader may just have
     /// answered one; `extend` is the election timeout.
     ///
@@ -356,7 +356,7 @@ impl ExpiryQueue {
                     reschedule_top(&mut self.expiries, until);
                     continue;
                 }
-                // The time for an answer is over: it may be offered again in its own place.
+                // The time for a response is over: it may be offered again in its own place.
                 Some(_) => {
                     lease.offered_until = None;
                     self.pending -= 1;
@@ -793,7 +793,7 @@ mod tests {
             Checkpoint(i64, i64),
             Demote,
             Promote,
-            /// Take what is due; the flag says whether the revokes go through.
+            /// Take what is due; the flag shows whether the revokes go through.
             Expire(bool),
         }
 

@@ -18,7 +18,7 @@ pub const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// Checkpoints that go into one log entry.
 pub const CHECKPOINT_BATCH_MAX: usize = 1000;
 
-/// The asked TTL is above [`MAXIMUM_TTL_SECONDS`]. The caller answers `too large lease TTL`.
+/// The asked TTL is above [`MAXIMUM_TTL_SECONDS`]. The caller returns `too large lease TTL`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("too large lease TTL: {asked} s, at most {MAXIMUM_TTL_SECONDS} s")]
 pub struct TtlTooLarge {

@@ -24,7 +24,8 @@ use prost::Message;
 
 use crate::Member;
 
-/// How long a comparison waits for a member: as long as it answers pings. A hash takes the longer the more keys there are.
+/// How long a comparison waits for a member: as long as it responds to pings. A hash takes the longer the more keys there
+/// are.
 const UNLIMITED: Duration = Duration::MAX;
 
 /// Another member and its hash.
@@ -108,7 +109,7 @@ impl Member {
     }
 
     /// Compares this member's data, as it was when it started, with the other members'. Members that
-    /// do not answer are left out, as are those that compacted to another revision.
+    /// do not respond are left out, as are those that compacted to another revision.
     ///
     /// # Errors
     /// This member's data differs from another member's; the engine's.

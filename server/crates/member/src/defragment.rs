@@ -20,7 +20,7 @@ impl Member {
     /// Defragments the store of the member with this id. 0: this one.
     ///
     /// # Errors
-    /// Also when there is no such member, or it does not answer.
+    /// Also when there is no such member, or it does not respond.
     pub async fn defragment_member(&self, member: u64) -> Result<(), RequestError> {
         if self.is_this_member(member) {
             return self.defragment().await;

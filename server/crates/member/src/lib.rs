@@ -98,7 +98,7 @@ pub struct Member {
     recent: recent::Recent,
 }
 
-/// Refuses commands and questions about a keyspace that this version does not host. It would otherwise change or
+/// Refuses commands and requests about a keyspace that this version does not host. It would otherwise change or
 /// show the keys of the wrong one.
 fn check_keyspace(number: u32) -> Result<(), String> {
     match number {

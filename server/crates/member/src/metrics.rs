@@ -11,7 +11,7 @@ use crate::Member;
 /// Adds the metrics of the parts of a member.
 ///
 /// # Errors
-/// The engine does not say how large it is: the member is about to end.
+/// The engine does not report its size: the member is about to end.
 pub fn collect(member: &Member, families: &mut Families) -> Result<(), EngineError> {
     identity(member, families);
     leadership(member, families);

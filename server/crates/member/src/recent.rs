@@ -23,7 +23,7 @@ use crate::Member;
 const INTERVAL: Duration = Duration::from_secs(5);
 /// Those of 15 minutes.
 const MEASUREMENTS_MAX: usize = 181;
-/// Time limit for the measurements of another member. The answer goes without them then.
+/// Time limit for the measurements of another member. The response goes without them then.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Time in seconds since 1970, requests per second, the times in seconds that 50 % and 99 % of the requests stayed
@@ -35,7 +35,7 @@ type Measurement = [f64; 8];
 #[derive(Debug, Default)]
 pub(crate) struct Recent(Mutex<VecDeque<Measurement>>);
 
-/// Rounds to microseconds, which are enough and keep the answer short.
+/// Rounds to microseconds, which are enough and keep the response short.
 fn short(seconds: Option<f64>) -> f64 {
     seconds.map_or(f64::NAN, |seconds| (seconds * 1e6).round() / 1e6)
 }
@@ -100,7 +100,7 @@ impl Member {
     }
 
     /// Returns how the cluster is, and what its members did in the last `seconds`. Does not wait for members that
-    /// stopped answering.
+    /// stopped responding.
     ///
     /// # Errors
     /// The engine's.

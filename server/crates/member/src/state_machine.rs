@@ -87,7 +87,7 @@ fn decode_replicated<M: Message + Default>(bytes: Bytes) -> Result<M, String> {
 /// Reads a command of the log.
 ///
 /// # Errors
-/// Says why this version cannot apply it.
+/// Returns why this version cannot apply it.
 pub(crate) fn read_command(bytes: Bytes) -> Result<Command, String> {
     let command: Command = decode_replicated(bytes)?;
     check_keyspace(command.keyspace)?;
@@ -259,7 +259,7 @@ impl StateMachine {
         for (request_id, members) in answers {
             self.answers.complete(request_id, members);
         }
-        // The proposers look for their answers then.
+        // The proposers look for their responses then.
         for responder in responders {
             responder();
         }

@@ -10,7 +10,7 @@ use metastore_replication::PeerCall;
 use crate::Member;
 
 impl Member {
-    /// The answer to Maintenance.Status.
+    /// The response to Maintenance.Status.
     ///
     /// # Errors
     /// When the engine fails.
@@ -55,7 +55,7 @@ impl Member {
     /// As [`Member::status`], of the member with this id. 0: this one.
     ///
     /// # Errors
-    /// Also when there is no such member, or it does not answer.
+    /// Also when there is no such member, or it does not respond.
     pub async fn status_of(&self, member: u64) -> Result<StatusResponse, RequestError> {
         if self.is_this_member(member) {
             return self.status();

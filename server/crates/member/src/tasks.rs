@@ -170,7 +170,7 @@ async fn begin_leadership(member: &Arc<Member>, term: u64, bootstrap: Option<Boo
     let following = &member.keyspace.state.following;
     let leads = async {
         loop {
-            // Until then the followed cluster says which leases have ended.
+            // Until then the followed cluster decides which leases have ended.
             following.until_authoritative().await;
             lead(member, term, bootstrap.clone()).await;
             tokio::select! {
@@ -182,7 +182,7 @@ async fn begin_leadership(member: &Arc<Member>, term: u64, bootstrap: Option<Boo
     tokio::join!(end_giving_back(member, term), leads);
 }
 
-/// Ends the handover that an earlier leader began: this cluster stays authoritative. That needs no connection to the
+/// Ends the cutover that an earlier leader began: this cluster stays authoritative. That needs no connection to the
 /// other cluster.
 async fn end_giving_back(member: &Member, term: u64) {
     let (replication, keyspace) = (&member.replication, &member.keyspace);

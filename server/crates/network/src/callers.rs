@@ -12,7 +12,7 @@ use tokio::time::timeout;
 const FREE_FILES: u64 = 150 + 512;
 /// How often a listener without room looks again.
 const ROOM_INTERVAL: Duration = Duration::from_millis(20);
-/// After this time without room the log says so.
+/// After this time without room the log reports it.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// Callers of a listener. All of them wait before the store and the log run out of open files.

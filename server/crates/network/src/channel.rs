@@ -25,7 +25,7 @@ type ConnectResult = Result<Channel, String>;
 /// A connection that is opened when it is needed, and again after it was lost.
 ///
 /// It counts as open when the server's first frame has come. A member that stands still, or waits for the other members
-/// at its start, takes connections and says nothing.
+/// at its start, takes connections and sends nothing.
 pub struct Connection {
     open: Box<dyn Fn() -> BoxFuture<'static, ConnectResult> + Send + Sync>,
     /// The newest one: open, being opened, or failed.

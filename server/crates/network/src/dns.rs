@@ -1,7 +1,7 @@
 //! SRV records: where the members of a domain's cluster are.
 //!
-//! Owns the question and the form of the answer. Which records members and clients ask for is etcd's choice;
-//! whether an endpoint is to be trusted is the caller's.
+//! Owns the request and the form of the response. Which records members and clients ask for is etcd's
+//! choice; whether an endpoint is to be trusted is the caller's.
 
 use std::fmt;
 
@@ -33,7 +33,7 @@ impl fmt::Display for Target {
 /// The records of `_<service>._tcp.<domain>`, by priority.
 ///
 /// # Errors
-/// There are none, or no name server answers.
+/// There are none, or no name server responds.
 pub fn lookup<'a>(service: &'a str, domain: &'a str) -> BoxFuture<'a, Result<Vec<Target>, String>> {
     ask(service, domain).boxed()
 }

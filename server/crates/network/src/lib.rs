@@ -1,8 +1,8 @@
 //! From a URL to a stream of bytes, for both ends: addresses, sockets, SRV records and TLS.
 //!
 //! Owns everything about connections that does not depend on what they carry. Listeners and clients are made
-//! from a URL and the settings of TLS, and give a stream. `channel` says when a stream to a gRPC server counts
-//! as open.
+//! from a URL and the settings of TLS, and give a stream. `channel` decides when a stream to a gRPC server
+//! counts as open.
 
 mod callers;
 pub mod channel;

@@ -110,7 +110,7 @@ impl BoundSocket {
     }
 
     /// Ends every connection that comes, for as long as this is polled. So callers see at once that
-    /// this member does not answer yet, and need not wait for a timeout.
+    /// this member does not respond yet, and need not wait for a timeout.
     ///
     /// # Errors
     /// Only when no file descriptor is left.

@@ -21,7 +21,7 @@ pub struct DiscoverySettings {
     pub keepalive_time: Duration,
     /// `--discovery-keepalive-timeout`.
     pub keepalive_timeout: Duration,
-    /// TLS for endpoints that do not say `http://`; nothing means plain text.
+    /// TLS for endpoints that do not begin with `http://`; nothing means plain text.
     pub tls: Option<TlsSettings>,
     /// `--discovery-user` and `--discovery-password`.
     pub user: Option<(String, String)>,

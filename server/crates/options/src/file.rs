@@ -91,8 +91,8 @@ fn holds_keys(path: &str) -> bool {
     OPTIONS.iter().any(|option| option.file_path().starts_with(&prefix))
 }
 
-/// Keys that etcd has forgotten, and skips in old files. Their flags are still known, to say why they are
-/// refused.
+/// Keys that etcd has forgotten, and skips in old files. Their flags are still known, to explain why they
+/// are refused.
 const KEYS_UNTIL_VERSION_2: &[&str] = &["discovery", "discovery-proxy"];
 
 fn apply(
@@ -166,7 +166,7 @@ fn value(option: &OptionSpec, json: &Json) -> Result<Option<Value>, String> {
                 if !words.contains(&word.as_str()) {
                     return Err(match option.name {
                         "initial-cluster-state" => format!("unexpected clusterState {word:?}"),
-                        // etcd's sample file still says 'proxy' here, and etcd does not look at it.
+                        // etcd's sample file still has 'proxy' here, and etcd does not look at it.
                         name => format!("invalid value {word:?} for {name}"),
                     });
                 }

@@ -135,7 +135,7 @@ impl ConfigError {
         }
     }
 
-    /// Says it on the standard error output: usage errors as text, others as a log line.
+    /// Prints it on the standard error output: usage errors as text, others as a log line.
     pub fn report(&self) {
         match self {
             Self::Usage(text) => log::write_stderr(text),
@@ -184,7 +184,7 @@ impl Config {
     ///
     /// # Errors
     ///
-    /// [`ConfigError::report`] says it in etcd's words, [`ConfigError::exit_code`] is the status to end
+    /// [`ConfigError::report`] prints it in etcd's words, [`ConfigError::exit_code`] is the status to end
     /// with.
     pub fn from_process(
         arguments: impl IntoIterator<Item = OsString>,

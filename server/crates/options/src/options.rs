@@ -78,7 +78,7 @@ impl Group {
 pub enum Status {
     /// It works.
     Used,
-    /// It is accepted and changes nothing, because MetaStore has no use for it; the text says why.
+    /// It is accepted and changes nothing, because MetaStore has no use for it; the text explains why.
     Ignored(&'static str),
     /// A value other than the default is refused: starting without its effect would be a surprise.
     Unsupported(&'static str),

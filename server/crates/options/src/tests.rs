@@ -345,7 +345,7 @@ fn what_does_not_exist_yet_is_refused_clearly() {
         refused(&["--discovery=http://127.0.0.1:1"], &[]).to_string(),
         "--discovery is not supported yet: v2 discovery (docs/limitations.md)"
     );
-    // Their defaults say nothing new.
+    // Their defaults add nothing new.
     start(&["--auto-tls=false", "--auth-token=simple", "--cert-file="], &[]);
     assert!(parse_as("metastore", &["gateway", "start"], &[]).is_err());
 }

@@ -15,7 +15,7 @@ use super::settings::Settings;
 use super::tls;
 use super::value::Value;
 
-/// Everything that the options say about one member: the fields of [`Options`], and what follows from several of them.
+/// The configuration of one member: the fields of [`Options`], and what follows from several of them.
 #[derive(Clone, Debug)]
 pub struct Config {
     options: Options,

@@ -174,7 +174,7 @@ impl fmt::Display for Value {
 pub enum ClusterState {
     /// All members of `--initial-cluster` start together.
     New,
-    /// The cluster runs and knows of this member already.
+    /// The cluster runs and lists this member already.
     Existing,
 }
 

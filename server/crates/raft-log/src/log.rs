@@ -280,7 +280,7 @@ impl RaftLog {
 
     /// Entries with indexes in `[from, to)`, in order, up to the end of the log.
     ///
-    /// It stops when the payloads exceed `max_bytes`, but never before the first entry: an answer for
+    /// It stops when the payloads exceed `max_bytes`, but never before the first entry: a result for
     /// a non-empty range starts with `from` or is an error. Reads memory, then files; so it may block
     /// on the disk for entries that left the cache.
     ///
@@ -334,7 +334,7 @@ impl RaftLog {
             }
             let missing = LogError::Missing { index: next, last: inner.state.last };
             let Some(log_end) = next_index(inner.state.last).filter(|end| next < *end) else {
-                // The end of the log ends an answer; only its start must exist.
+                // The end of the log ends a result; only its start must exist.
                 return if entries.is_empty() { Err(missing) } else { Ok(()) };
             };
             if inner.cache.first().is_some_and(|first| next >= first) {

@@ -103,7 +103,7 @@ pub(crate) fn is_intact(record: &[u8], seed: u32) -> bool {
     crc32c::crc32c_append(seed, &record[4..]) == u32_at(record, 0)
 }
 
-/// Where a record is written: the parts of its header that do not depend on what it says.
+/// Where a record is written: the parts of its header that do not depend on its content.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Frame {
     pub seed: u32,

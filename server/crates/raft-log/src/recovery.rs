@@ -1,6 +1,6 @@
 //! Reading the log back when it is opened.
 //!
-//! The segments must be without a gap, and each must end where its successor says; anything else is
+//! The segments must be without a gap, and each must end where its successor records; anything else is
 //! corruption. Only the last segment may hold an interrupted write, and only in its last group:
 //!
 //! * no valid record behind the first invalid place, or only such of a group that starts at or before

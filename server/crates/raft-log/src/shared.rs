@@ -32,7 +32,7 @@ pub(crate) struct Operation {
     pub bytes: usize,
 }
 
-/// The first error; it answers every later call.
+/// The first error; every later call returns it.
 #[derive(Debug)]
 pub(crate) struct Failure {
     pub kind: io::ErrorKind,

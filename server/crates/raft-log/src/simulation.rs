@@ -2,10 +2,10 @@
 //!
 //! It keeps, for each 512-byte sector that was written since the last successful sync, every version
 //! that the sector had. When power comes back, each such sector has one of them, as the caller's
-//! chooser says: a write can be lost, torn, or overtaken by a later one. Names come back as they were
-//! after some of the changes since the last [`Disk::sync_directory`], in order. A sync that failed
-//! leaves its sectors unsynced *for good*, even when a later sync succeeds, as Linux does; only
-//! writing them again helps.
+//! chooser decides: a write can be lost, torn, or overtaken by a later one. Names come back as they
+//! were after some of the changes since the last [`Disk::sync_directory`], in order. A sync that
+//! failed leaves its sectors unsynced *for good*, even when a later sync succeeds, as Linux does;
+//! only writing them again helps.
 //!
 //! Nothing in here is random: everything is decided by the caller, so that a run can be repeated.
 

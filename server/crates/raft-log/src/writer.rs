@@ -459,7 +459,7 @@ impl Writer {
 
     /// Starts the next segment, large enough for a record of this size.
     fn start_segment(&mut self, record_bytes: u64) -> Result<(), LogError> {
-        // The new header says where this segment ends, hints included.
+        // The new header records where this segment ends, hints included.
         if self.dirty {
             self.sync()?;
         }
@@ -589,7 +589,7 @@ impl Writer {
             return Ok(false);
         }
         self.removal = None;
-        // Without an answer the thread has panicked.
+        // Without a response the thread has panicked.
         durable.unwrap_or_else(|_| self.directory.sync())?;
         Ok(true)
     }

@@ -61,7 +61,7 @@ fn what_was_written_is_there_after_reopening() {
     assert_eq!(entries, expected);
 }
 
-/// Requests, reads and reopenings in any order leave what the model says.
+/// Requests, reads and reopenings in any order leave the same state as the model.
 #[test]
 fn the_log_equals_the_model() {
     with_seeds(6, |random| {

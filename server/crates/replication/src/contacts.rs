@@ -1,4 +1,4 @@
-//! Since when each other member answers this one, and the log lines that report that one
+//! Since when each other member responds to this one, and the log lines that report that one
 //! does not.
 //!
 //! etcd keeps a connection between every two members and judges by its age whether a change of the
@@ -22,14 +22,14 @@ use tokio::time::Instant;
 
 use super::{PeerAnswer, PeerCall, Replication};
 
-/// Pause between two questions.
+/// Pause between two requests.
 const INTERVAL: Duration = Duration::from_millis(500);
 /// A member that takes longer does not count as connected, unless elections take longer, too.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-/// Pause between two warnings about a member that does not answer: etcd's `statusErrorInterval`.
+/// Pause between two warnings about a member that does not respond: etcd's `statusErrorInterval`.
 const WARNING_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Whether each member answers, and since when.
+/// Whether each member responds, and since when.
 #[derive(Default)]
 pub struct Contacts {
     members: Mutex<HashMap<u64, Contact>>,
@@ -40,14 +40,14 @@ pub struct Contacts {
 /// Contact with one member.
 #[derive(Clone, Copy)]
 enum Contact {
-    /// It answers without a break.
+    /// It responds without a break.
     Active { since: Instant },
     /// It does not, or did not yet.
     Silent { since: Instant, warn_at: Instant },
 }
 
 impl Contacts {
-    /// How long `member` has been answering; `None`: it does not answer.
+    /// How long `member` has been responding; `None`: it does not respond.
     pub fn active_for(&self, member: u64) -> Option<Duration> {
         match self.members.lock().get(&member) {
             Some(Contact::Active { since }) => Some(since.elapsed()),
@@ -55,7 +55,7 @@ impl Contacts {
         }
     }
 
-    /// Returns how long `member` has not been answering. `None`: it answers, or was not asked yet.
+    /// Returns how long `member` has not been responding. `None`: it responds, or was not asked yet.
     pub fn silent_for(&self, member: u64) -> Option<Duration> {
         match self.members.lock().get(&member) {
             Some(Contact::Silent { since, .. }) => Some(since.elapsed()),
@@ -150,7 +150,7 @@ impl Replication {
     /// The status of another member.
     ///
     /// # Errors
-    /// Also when it does not answer.
+    /// Also when it does not respond.
     pub async fn status_of(&self, member: u64) -> Result<StatusResponse, RequestError> {
         let (call, limit) = (PeerCall::Status as u32, self.report_timeout());
         let answer = self.consensus.call_peer(member, call, Bytes::new(), limit);
@@ -166,7 +166,7 @@ async fn ask(replication: &Replication, member: u64) {
     let consensus = &replication.consensus;
     let answer = consensus.call_peer(member, call, Bytes::new(), limit).await;
     match answer {
-        // A member that answers with an error, for instance while it starts, is reachable.
+        // A member that responds with an error, for instance while it starts, is reachable.
         Ok(_) | Err(PeerError::Remote(_)) => {
             METRICS
                 .peer_round_trip

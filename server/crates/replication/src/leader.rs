@@ -1,4 +1,4 @@
-//! Questions that only the leader can answer.
+//! Requests that only the leader can serve.
 
 use std::future::Future;
 use std::time::Duration;
@@ -9,9 +9,9 @@ use metastore_proto::error_text::EtcdError;
 use super::peer_call::{LeaderCallError, LeaderOnlyRequest, PeerAnswer};
 use super::{LEADER_RETRY_INTERVAL, Replication};
 
-/// Answers questions of the kind `Q` when this member leads.
+/// Handles requests of the kind `Q` when this member leads.
 pub trait LeaderOnlyHandler<Q: LeaderOnlyRequest>: Sync {
-    /// The answer of this member.
+    /// The response of this member.
     fn answer(
         &self,
         question: &Q,
@@ -23,7 +23,7 @@ type Leadership = (Option<u64>, u64);
 
 impl Replication {
     /// Asks the current leader. Waits while there is none. Asks again when the leadership has moved and when
-    /// an answer was lost, so the leader may get a question twice. `host` answers when this member leads.
+    /// a response was lost, so the leader may get a request twice. `host` responds when this member leads.
     ///
     /// # Errors
     /// After `patience` `no leader` or `request timed out`; `server stopped`; the error of the leader.
@@ -71,7 +71,7 @@ impl Replication {
             let answer = tokio::select! {
                 biased;
                 answer = answer => answer,
-                // A leader that was paused or cut off does not answer for a long time.
+                // A leader that was paused or cut off does not respond for a long time.
                 () = self.leadership_moved(leadership) => Err(LeaderCallError::NotLeader),
             };
             match answer {
@@ -96,7 +96,7 @@ impl Replication {
             .consensus
             .call_peer(member, Q::CALL as u32, body, self.request_timeout())
             .await
-            // Unreachable, or its answer was lost.
+            // Unreachable, or its response was lost.
             .map_err(|_| LeaderCallError::NotLeader)?;
         match PeerAnswer::read(answer) {
             Err(LeaderCallError::Failed(RequestError::Etcd(error))) if passes(error) => {
@@ -121,7 +121,7 @@ impl Replication {
     }
 }
 
-/// Whether an error is about the state of the member that was asked, and not about the question. etcd's
+/// Whether an error is about the state of the member that was asked, and not about the request. etcd's
 /// followers do not show these to clients, but ask on.
 fn passes(error: EtcdError) -> bool {
     matches!(error, EtcdError::Stopped | EtcdError::Timeout | EtcdError::TimeoutWaitAppliedIndex)

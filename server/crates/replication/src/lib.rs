@@ -3,11 +3,11 @@
 //! ```text
 //! submit ─► consensus here, or the leader's ─► apply thread ─► PendingAnswers ─► submit
 //! linearize: how far must I be? ─► wait until I am
-//! ask_leader: a question that only the leader can answer
+//! ask_leader: a request that only the leader can serve
 //! ```
 //!
 //! Owns the way to the leader and back, with etcd's time limits and the texts for each way to fail. Does not
-//! interpret commands: their answers come from the apply thread.
+//! interpret commands: their responses come from the apply thread.
 
 mod command_size;
 pub mod contacts;
@@ -44,7 +44,7 @@ pub const APPLY_BACKLOG_ENTRIES_MAX: u64 = 5000;
 const REQUEST_TIMEOUT_BASE: Duration = Duration::from_secs(5);
 /// How often a request whose leader was lost looks whether the next one has begun.
 const NEXT_TERM_INTERVAL: Duration = Duration::from_millis(5);
-/// Election timeouts without a leader after which the member says so; etcd's `maxNoLeaderCnt`.
+/// Election timeouts without a leader after which the member reports it; etcd's `maxNoLeaderCnt`.
 pub const LEADERLESS_ELECTIONS_MAX: u32 = 3;
 /// Pause before a leader that could not be reached is asked again.
 const LEADER_RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -64,7 +64,7 @@ pub struct Replication {
     pub member_id: u64,
     /// Consensus among the members.
     pub consensus: Consensus,
-    /// Which members answer this one, and since when.
+    /// Which members respond to this one, and since when.
     pub contacts: Contacts,
     options: ReplicationOptions,
     status: watch::Receiver<ConsensusStatus>,

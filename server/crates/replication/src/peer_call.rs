@@ -1,4 +1,4 @@
-//! Calls between members beside replication, and the form of their answers.
+//! Calls between members beside replication, and the form of their responses.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use metastore_consensus::{PeerError, ProposeError};
@@ -13,7 +13,7 @@ use prost::Message;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u32)]
 pub enum PeerCall {
-    /// Proposes a command in a term, see [`decode_proposal`]; answers one byte, see [`ProposeAnswer`]. Number 1 was the same
+    /// Proposes a command in a term, see [`decode_proposal`]; returns one byte, see [`ProposeAnswer`]. Number 1 was the same
     /// without the term.
     Propose = 17,
     /// Renews a lease: `LeaseRenewQuestion` in, a [`PeerAnswer`] with `LeaseKeepAliveResponse` out.
@@ -22,11 +22,11 @@ pub enum PeerCall {
     LeaseTimeToLive = 3,
     /// A change of the members: `MembershipCommand` in, an empty [`PeerAnswer`] out.
     ChangeMembership = 4,
-    /// Answers with nothing: the member is there.
+    /// Responds with nothing: the member is there.
     Ping = 5,
     /// The hash of the keys at a revision: `HashKvQuestion` in, a [`PeerAnswer`] with `HashKvResponse` out.
     HashKv = 15,
-    /// Answers with the version of etcd that the member offers, as text.
+    /// Responds with the version of etcd that the member offers, as text.
     ServerVersion = 16,
     /// The status of the member: nothing in, a [`PeerAnswer`] with `StatusResponse` out.
     Status = 18,
@@ -70,24 +70,24 @@ pub(crate) fn encode_proposal(term: u64, command: &Bytes) -> Bytes {
 /// The term of the leader to which a proposal is addressed, and the command.
 ///
 /// # Errors
-/// Says that the body is too short.
+/// Reports that the body is too short.
 pub fn decode_proposal(mut body: Bytes) -> Result<(u64, Bytes), String> {
     let term = body.try_get_u64().map_err(|error| error.to_string())?;
     Ok((term, body))
 }
 
-/// A question that only the leader can answer. Between members it travels as the message that it is.
+/// A request that only the leader can serve. Between members it travels as the message that it is.
 pub trait LeaderOnlyRequest: Message + Default {
     /// The call that carries it.
     const CALL: PeerCall;
-    /// The leader's answer.
+    /// The leader's response.
     type Answer: Message + Default;
 
-    /// The number of the keyspace that it is about. 0 also for a question about the whole member.
+    /// The number of the keyspace that it is about. 0 also for a request about the whole member.
     fn keyspace(&self) -> u32;
 }
 
-/// A renewal. The answer has TTL 0 for a lease that does not exist, and for no other reason: clients take it for
+/// A renewal. The response has TTL 0 for a lease that does not exist, and for no other reason: clients take it for
 /// the end of their lease, and give up their locks.
 impl LeaderOnlyRequest for LeaseRenewQuestion {
     const CALL: PeerCall = PeerCall::LeaseRenew;
@@ -133,7 +133,7 @@ const ACCEPTED: &[u8] = &[1];
 const REFUSED: &[u8] = &[2];
 
 impl ProposeAnswer {
-    /// Reads the answer of [`PeerCall::Propose`].
+    /// Reads the response of [`PeerCall::Propose`].
     pub(crate) fn read(answer: Result<Bytes, PeerError>) -> Self {
         match answer {
             Ok(bytes) if bytes.as_ref() == ACCEPTED => Self::Accepted,
@@ -143,7 +143,7 @@ impl ProposeAnswer {
         }
     }
 
-    /// Writes the answer to a member that sent a proposal.
+    /// Writes the response to a member that sent a proposal.
     pub fn write<T>(outcome: &Result<T, ProposeError>) -> Bytes {
         Bytes::from_static(match outcome {
             Ok(_) => ACCEPTED,
@@ -153,7 +153,7 @@ impl ProposeAnswer {
     }
 }
 
-/// Why a member did not answer a question.
+/// Why a member did not respond to a request.
 #[derive(Debug, thiserror::Error)]
 pub enum LeaderCallError {
     /// It does not lead, or the outcome is unknown: ask again.
@@ -170,7 +170,7 @@ impl From<EtcdError> for LeaderCallError {
     }
 }
 
-/// Answer to a question of another member: a value, "not the leader", or an error.
+/// Response to a request of another member: a value, "not the leader", or an error.
 #[derive(Clone, PartialEq, Message)]
 pub struct PeerAnswer {
     #[prost(oneof = "Outcome", tags = "1, 2, 3")]
@@ -189,7 +189,7 @@ enum Outcome {
 }
 
 impl PeerAnswer {
-    /// Encodes an answer.
+    /// Encodes a response.
     pub fn write<T: Message>(answer: Result<T, LeaderCallError>) -> Bytes {
         let outcome = match answer {
             Ok(value) => Outcome::Value(value.encode_to_vec().into()),
@@ -200,10 +200,10 @@ impl PeerAnswer {
         answer.encode_to_vec().into()
     }
 
-    /// Decodes an answer.
+    /// Decodes a response.
     ///
     /// # Errors
-    /// The error of the other member, or a text about an answer that cannot be read.
+    /// The error of the other member, or a text about a response that cannot be read.
     pub fn read<T: Message + Default>(answer: Bytes) -> Result<T, LeaderCallError> {
         let unreadable = |error: prost::DecodeError| {
             RequestError::Unknown(format!("another member's answer: {error}"))

@@ -15,7 +15,7 @@ pub struct PendingAnswers<A> {
     next_id: AtomicU64,
 }
 
-/// The answer to one request. Dropping it takes the request out of the table.
+/// The response to one request. Dropping it takes the request out of the table.
 pub struct PendingAnswer<'a, A> {
     table: &'a PendingAnswers<A>,
     id: u64,
@@ -25,7 +25,7 @@ pub struct PendingAnswer<'a, A> {
 
 impl<A> PendingAnswers<A> {
     /// An empty table whose ids start at `seed`, so that ids of an earlier life of this member that
-    /// are still in the log do not answer requests of this one.
+    /// are still in the log are not taken for responses to requests of this one.
     pub fn new(seed: u64) -> Self {
         Self { waiting: Mutex::default(), next_id: AtomicU64::new(seed) }
     }
@@ -38,7 +38,7 @@ impl<A> PendingAnswers<A> {
         PendingAnswer { table: self, id, receiver, is_taken: false }
     }
 
-    /// Hands an answer to the request that waits for it.
+    /// Hands a response to the request that waits for it.
     pub fn complete(&self, id: u64, answer: A) {
         let sender = self.waiting.lock().remove(&id);
         if let Some(sender) = sender {
@@ -53,7 +53,7 @@ impl<A> PendingAnswer<'_, A> {
         self.id
     }
 
-    /// The answer, once the command was applied here. `None`: the server stops.
+    /// The response, once the command was applied here. `None`: the server stops.
     pub async fn wait(&mut self) -> Option<A> {
         let answer = (&mut self.receiver).await.ok();
         self.is_taken = true;

@@ -25,7 +25,7 @@ impl Replication {
         }
     }
 
-    /// [`Replication::linearize`] for a question that etcd sends through its log although it changes nothing: it
+    /// [`Replication::linearize`] for a request that etcd sends through its log although it changes nothing: it
     /// is refused, counted and given up as a proposal of that `kind` is.
     ///
     /// # Errors
@@ -64,7 +64,7 @@ impl Replication {
         }
     }
 
-    /// One confirmation of the leader, and the wait for what it says to be applied. Goes on until there is
+    /// One confirmation of the leader, and the wait for its index to be applied. Goes on until there is
     /// a leader.
     async fn confirm(&self) -> Result<(), EtcdError> {
         loop {

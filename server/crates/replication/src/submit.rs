@@ -1,4 +1,4 @@
-//! A command on its way into the log, and its answer on the way back.
+//! A command on its way into the log, and its response on the way back.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -44,7 +44,7 @@ impl Drop for ProposalCount {
 }
 
 impl Replication {
-    /// The command for a request whose answer will be `answer`. `username` and `auth_revision` belong to the
+    /// The command for a request whose response will be `answer`. `username` and `auth_revision` belong to the
     /// client; empty and 0: the member itself sends it.
     ///
     /// # Errors
@@ -164,7 +164,7 @@ impl Replication {
     /// Waits until a command is applied here, or certainly never will be. `None`: it was not, and may be sent again.
     ///
     /// The log has its terms in order. So when an entry of a later term has been applied here, no more of `sent.term` will
-    /// be. A snapshot is no proof: it may hold the command, whose answer then never comes.
+    /// be. A snapshot is no proof: it may hold the command, whose response then never comes.
     async fn answered_or_void<A>(
         &self,
         sent: AppliedTerm,

@@ -12,14 +12,15 @@ use tokio::sync::Notify;
 /// Watches over reads that have no leader.
 #[derive(Default)]
 pub(crate) struct UnconfirmedReads {
-    /// Whether the time of a question runs.
+    /// Whether the time of a confirmation runs.
     running: AtomicBool,
     ended: Arc<Notify>,
     timed_out: AtomicU64,
 }
 
 impl UnconfirmedReads {
-    /// A read found no leader: unless it does already, the time of the question runs from now on.
+    /// A read found no leader: unless it does already, the time of the confirmation runs from now
+    /// on.
     pub fn begin(self: &Arc<Self>, limit: Duration) {
         if self.running.swap(true, Ordering::Relaxed) {
             return;
@@ -34,14 +35,14 @@ impl UnconfirmedReads {
         });
     }
 
-    /// A read was answered, and with it the question. Costs nothing when none is open.
+    /// A read was confirmed, which ends the open confirmation. Costs nothing when none is open.
     pub fn end(&self) {
         if self.running.load(Ordering::Relaxed) {
             self.ended.notify_waiters();
         }
     }
 
-    /// Questions that got no answer in time.
+    /// Confirmations that got no response in time.
     pub fn timed_out(&self) -> u64 {
         self.timed_out.load(Ordering::Relaxed)
     }

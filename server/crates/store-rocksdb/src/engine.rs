@@ -81,7 +81,7 @@ impl RocksDbEngine {
     ///
     /// # Errors
     /// A second process has it open, it is damaged, it belongs to another program or to a later
-    /// version of this one, or the file system refuses. The message says which, where, and what an
+    /// version of this one, or the file system refuses. The message explains which, where, and what an
     /// operator should do; none of them goes away by trying again.
     pub fn open(directory: &Path, options: &RocksDbOptions) -> Result<Self, EngineError> {
         let translated = options.translate().map_err(|error| open_failed(directory, &error))?;
@@ -113,7 +113,7 @@ impl RocksDbEngine {
     /// How much memory the engine occupies now.
     ///
     /// # Errors
-    /// The database does not answer.
+    /// The database does not respond.
     pub fn memory_use(&self) -> Result<MemoryUse, EngineError> {
         Ok(MemoryUse {
             memtables: self.sum(properties::CUR_SIZE_ALL_MEM_TABLES)?,

@@ -9,7 +9,7 @@
 //!
 //! The Raft log is the only thing that is synced for a change. A crash loses what the memtables
 //! held, always as whole batches from the end and in all column families alike, and the applied
-//! position in the `meta` table says how much the log has to replay.
+//! position in the `meta` table shows how much the log has to replay.
 //!
 //! The library itself is C++ and slow to compile: `build-rocksdb.sh` builds it once for all
 //! profiles.

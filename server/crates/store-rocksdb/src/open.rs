@@ -47,7 +47,7 @@ pub(crate) fn open(directory: &Path, options: &RocksDbSettings) -> Result<DB, En
             None => Err(foreign(directory, &found)),
         };
     }
-    // Other column families: the format row says whether they are of a later program. Reading it
+    // Other column families: the format row shows whether they are of a later program. Reading it
     // changes nothing in a directory that may not be ours.
     let db = DB::open_for_read_only(&Options::default(), directory, false)
         .map_err(|error| open_failed(directory, &error))?;

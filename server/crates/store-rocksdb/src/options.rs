@@ -27,7 +27,7 @@ const MEMTABLES_AT_ONCE: usize = 2;
 /// Open files. More stay closed until they are read. Below the soft limit of 1024 that most systems
 /// give a process, so that sockets have room.
 const OPEN_FILES_MAX: i32 = 512;
-/// Filters answer "no such key" without a read for all but 1 % of the keys that do not exist.
+/// Filters return "no such key" without a read for all but 1 % of the keys that do not exist.
 const FILTER_BITS_PER_KEY: f64 = 10.0;
 /// Part of a memtable of `latest` that is its filter: some 10 bits for each row with a small value.
 const MEMTABLE_FILTER_RATIO: f64 = 0.01;

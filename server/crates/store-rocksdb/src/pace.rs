@@ -42,7 +42,8 @@ impl RequestWrites {
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// A rewriting of so many bytes begins, and goes on until the answer is dropped. There is one at a time.
+    /// A rewriting of so many bytes begins, and goes on until the returned value is dropped. There is one at a
+    /// time.
     pub(crate) fn rewrite(&self, bytes: u64) -> Rewriting<'_> {
         let rate = BYTES_PER_SECOND.max(bytes / SECONDS_MAX);
         self.rewriting.store(rate, Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! The store on this engine agrees with the naive model: every answer, event and hash.
+//! The store on this engine agrees with the naive model: every response, event and hash.
 
 mod common;
 

@@ -678,7 +678,7 @@ impl Applier {
     ///
     /// A compaction of this very batch does not count yet. Between the write and its publication readers still
     /// read before the tombstone, and find the living key only through it. So members that cut their
-    /// batches differently can store different predecessors here; no answer, event or hash shows it.
+    /// batches differently can store different predecessors here; no response, event or hash shows it.
     fn previous_of(&self, before: Option<Metadata>) -> Revision {
         match before {
             Some(before)

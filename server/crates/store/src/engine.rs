@@ -112,9 +112,9 @@ pub struct WriteBatch {
     /// Rows of `latest`; `None` removes the row. The rows of live keys carry their pair; an engine
     /// for which storing it twice is too dear drops it.
     pub latest: Vec<(Bytes, Option<LatestRow>)>,
-    /// New records of `revisions`; the flag says whether the record is a tombstone.
+    /// New records of `revisions`; the flag shows whether the record is a tombstone.
     pub put_revisions: Vec<(Revision, bool, RevisionRecord)>,
-    /// Records of `revisions` to remove; the flag says whether the record is a tombstone.
+    /// Records of `revisions` to remove; the flag shows whether the record is a tombstone.
     pub delete_revisions: Vec<(Revision, bool)>,
     /// Rows of the other tables; `None` removes the row.
     pub rows: Vec<(Table, Bytes, Option<Bytes>)>,

@@ -44,14 +44,14 @@ impl Applier {
     /// of its keys, but not those that end a lease: no client has made these.
     ///
     /// # Errors
-    /// [`EngineError`] when the engine fails. A [`FollowError`] is the answer: the revisions before it were applied.
+    /// [`EngineError`] when the engine fails. A [`FollowError`] is the result: the revisions before it were applied.
     pub fn follow(
         &mut self,
         followed: &Followed,
     ) -> Result<Result<Vec<(i64, Bytes)>, FollowError>, EngineError> {
         let mut done = Vec::new();
         for lease in &followed.granted_leases {
-            // An error says that it is known.
+            // An error means that it is known.
             let _ = self.execute_lease_grant(lease);
         }
         let changes = followed.events.iter().map(Change::read);
@@ -73,13 +73,13 @@ impl Applier {
             // The deletion of its keys may be on its way.
             if self.lease_keys(*id)?.is_empty() {
                 let revoke = LeaseRevokeCommand { id: *id, expired_in_term: 0 };
-                // An error says that it is not known.
+                // An error means that it is not known.
                 let _ = self.execute_lease_revoke(&revoke, 0)?;
             }
         }
         let revision = followed.compact_revision;
         if revision > 0 && revision <= self.revision() {
-            // An error says that it was done.
+            // An error means that it was done.
             let _ = self.execute_compaction(&CompactionRequest { revision, physical: false });
         }
         Ok(Ok(done))

@@ -1,6 +1,6 @@
 //! Counted blocks: how many keys of a range are live, without visiting them.
 //!
-//! etcd answers the count of all keys in a range with every page of a list, and Kubernetes asks
+//! etcd returns the count of all keys in a range with every page of a list, and Kubernetes asks
 //! for pages of 500. Visiting a million keys for each page would cost 0.3 s on RocksDB, so the key
 //! space is cut into blocks of about 128 live keys whose numbers are kept.
 
@@ -29,7 +29,7 @@ pub(crate) struct KeyCounts {
     pub revision: i64,
 }
 
-/// A count in parts: what the blocks say, and the ranges that must be visited.
+/// A count in parts: the counts of the blocks, and the ranges that must be visited.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct BlockSum {
     pub whole_keys: i64,
@@ -130,7 +130,7 @@ impl KeyCounts {
         }
     }
 
-    /// The live keys of a range, as far as whole blocks say.
+    /// The live keys of a range, as far as whole blocks cover it.
     pub fn sum(&self, range: &KeyRange) -> BlockSum {
         let end = match &range.end {
             RangeEnd::Single => {

@@ -52,7 +52,7 @@ impl LeaseRecord {
     }
 }
 
-/// The row key that says that `key` is attached to the lease. Rows of one lease sort by key.
+/// The row key that records that `key` is attached to the lease. Rows of one lease sort by key.
 pub(crate) fn attachment(id: i64, key: &[u8]) -> Bytes {
     let mut bytes = Vec::with_capacity(8 + key.len());
     bytes.extend_from_slice(&id.to_be_bytes());

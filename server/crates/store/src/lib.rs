@@ -1,14 +1,14 @@
 //! The executor of every key-value operation over a small engine trait, and the memory engine.
 //!
 //! Owns what a command means: revisions, versions, leases on keys, transactions, compaction,
-//! hashes. Knows no consensus, no network, no clock. One thread applies ([`Applier`]), any thread
+//! hashes. Has no consensus, no network, no clock. One thread applies ([`Applier`]), any thread
 //! reads ([`Reader`]).
 //!
 //! ```text
 //! Command ─► Applier::execute ─► overlay (uncommitted rows) ─► Applier::commit ─► Engine::write
 //!                 ▲                                                  │ publishes the revision
 //!                 └── metadata cache ◄── Engine                      ▼
-//! request ─► Reader::range ─► rows of `latest` ≤ R, else along `previous` ─► answer at R
+//! request ─► Reader::range ─► rows of `latest` ≤ R, else along `previous` ─► response at R
 //! ```
 //!
 //! An engine only stores rows, so two engines cannot disagree about what a command means.

@@ -47,7 +47,7 @@ impl MemoryEngine {
     /// The engine that [`Engine::checkpoint`] wrote into `directory`.
     ///
     /// # Errors
-    /// [`EngineError`] when the file is missing or damaged; its text says what to do.
+    /// [`EngineError`] when the file is missing or damaged; its text explains what to do.
     pub fn open_checkpoint(directory: &Path) -> Result<Self, EngineError> {
         let rows = snapshot_file::read(directory)?;
         let bytes = rows.bytes();

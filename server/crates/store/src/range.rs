@@ -40,7 +40,7 @@ pub(crate) fn has_revision_filters(request: &RangeRequest) -> bool {
         || request.max_create_revision != 0
 }
 
-/// Answers the request at `revision`, which the caller has checked against the current and the
+/// Handles the request at `revision`, which the caller has checked against the current and the
 /// compact revision.
 pub(crate) fn execute(
     view: &impl View,
@@ -204,7 +204,7 @@ fn first_keys_by_target(
 }
 
 /// All keys by a target. With a limit a heap of that size holds the best so far, so that the
-/// memory is bounded by the answer and not by the range.
+/// memory is bounded by the response and not by the range.
 fn by_target(
     view: &impl View,
     range: &KeyRange,

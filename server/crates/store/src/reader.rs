@@ -1,4 +1,4 @@
-//! The readers' side of the store: answers at a revision while the apply thread goes on.
+//! The readers' side of the store: serves at a revision while the apply thread goes on.
 
 use std::collections::HashSet;
 use std::ops::ControlFlow;
@@ -64,7 +64,7 @@ impl From<ReadError> for RequestError {
 /// tables; clients divide by this number.
 const EMPTY_STORE_BYTES: u64 = 4096;
 
-/// Answers reads from the committed state. Cheap to clone; any thread may use it.
+/// Serves reads from the committed state. Cheap to clone; any thread may use it.
 #[derive(Clone)]
 pub struct Reader {
     shared: Arc<Shared>,
@@ -79,7 +79,7 @@ pub struct RangeChunk {
     pub done: bool,
     /// Whether the request's limit cut something off.
     pub more: bool,
-    /// All keys in the range, as in the answer to a Range.
+    /// All keys in the range, as in the response to a Range.
     pub count: i64,
     /// The current revision when the stream began, for the header.
     pub revision: i64,
@@ -105,7 +105,7 @@ pub struct EventScan {
     pub next: i64,
 }
 
-/// The answer to HashKV.
+/// The response to HashKV.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HashKv {
     /// The hash, equal on all members and on etcd for an equal history.
@@ -174,7 +174,7 @@ impl Reader {
         self.shared.counts.read().fences_in(range)
     }
 
-    /// Answers a Range that [`validate::range`] let pass.
+    /// Handles a Range that [`validate::range`] let pass.
     ///
     /// # Errors
     /// [`EtcdError::FutureRev`] and [`EtcdError::Compacted`] for a revision that cannot be read;
@@ -202,7 +202,7 @@ impl Reader {
         })
     }
 
-    /// Answers a transaction for which [`validate::is_read_only`] is true.
+    /// Handles a transaction for which [`validate::is_read_only`] is true.
     ///
     /// # Errors
     /// As [`Reader::range`], with the errors of revisions inside transactions.
@@ -645,7 +645,7 @@ impl RangeCursor {
     /// The pairs, and how many keys are behind them if this piece is `last` by the limit.
     fn read_chunk(&self, revision: i64, last: bool) -> Result<(range::Answer, i64), Failure> {
         let view = &*self.reader.shared;
-        // Whatever the answer says about the count is replaced below.
+        // The count in the response is replaced below.
         let answer = range::execute(view, &self.request, revision, &mut |_| Ok(0))?;
         let mut remaining = 0;
         if last
@@ -674,7 +674,7 @@ fn hide_superseded(scan: &mut EventScan, compact_revision: i64) {
     }
 }
 
-/// The first key that can follow the answer's last one.
+/// The first key that can follow the response's last one.
 fn next_key(answer: &range::Answer) -> Result<Option<Bytes>, EngineError> {
     let Some(last) = answer.key_values.last() else {
         return Ok(None);

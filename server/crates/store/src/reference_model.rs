@@ -1,6 +1,6 @@
 //! A naive model of the store, written from etcd's behaviour and not from the executor.
 //!
-//! It keeps every record in one list and answers by going through all of it. Nothing here is fast
+//! It keeps every record in one list and serves by going through all of it. Nothing here is fast
 //! and nothing is shared with the executor but the message types, so that the two can only agree
 //! by being right. [`check_engine`] runs random commands against an engine and the model.
 
@@ -193,7 +193,7 @@ impl ReferenceModel {
         Ok(response)
     }
 
-    /// Answers a Range.
+    /// Handles a Range.
     pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, EtcdError> {
         if request.revision > self.revision {
             return Err(EtcdError::FutureRev);
@@ -204,7 +204,7 @@ impl ReferenceModel {
         Ok(self.range_now(self.revision, request))
     }
 
-    /// Answers a transaction that only reads.
+    /// Handles a transaction that only reads.
     pub fn read_only_txn(&self, request: &TxnRequest) -> Result<TxnResponse, EtcdError> {
         let mut scratch = self.clone();
         let command =

@@ -9,11 +9,11 @@ use metastore_proto::etcdserverpb::{
 };
 use metastore_revision_model::Revision;
 
-/// The outcome of a command. An error is an answer like any other: every member computes the same
+/// The outcome of a command. An error is a response like any other: every member computes the same
 /// one, and the command left no trace.
 pub type CommandResult = Result<CommandResponse, EtcdError>;
 
-/// The answer to a command. Its header holds the revision only; the RPC layer fills in the
+/// The response to a command. Its header holds the revision only; the RPC layer fills in the
 /// cluster, the member and the term.
 #[derive(Clone, Debug, PartialEq)]
 #[allow(missing_docs)]
@@ -37,7 +37,7 @@ pub struct Committed {
     /// The changes of leases, in the order of the commands.
     pub lease_changes: Vec<LeaseChange>,
     /// The stored numbers of keys, which make counting faster, contradicted the keys and were made anew. No
-    /// data was lost, but the log should say it: the disk or the program has a fault.
+    /// data was lost, but the log should report it: the disk or the program has a fault.
     pub counted_anew: bool,
 }
 

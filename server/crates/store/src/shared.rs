@@ -13,7 +13,7 @@ use crate::engine::SharedEngine;
 use crate::garbage::{Candidates, Garbage};
 use crate::key_counts::KeyCounts;
 
-/// Row of `meta` that the apply thread writes in every batch that changes what it says.
+/// Row of `meta` that the apply thread writes in every batch that changes its value.
 pub(crate) const STATE_ROW: Bytes = Bytes::from_static(b"store/state");
 /// Row of `meta` that the garbage collector writes.
 pub(crate) const COLLECTED_ROW: Bytes = Bytes::from_static(b"store/collected");

@@ -146,7 +146,8 @@ impl Applier {
             responses.push(ResponseOp { response });
         }
         Ok(TxnResponse {
-            // A nested answer has an empty header, as in etcd; the outer one is filled at the end.
+            // A nested response has an empty header, as in etcd; the outer one is filled at the
+            // end.
             header: Some(ResponseHeader::default()),
             succeeded,
             responses,

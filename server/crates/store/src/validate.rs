@@ -21,7 +21,7 @@ pub const LEASE_TTL_MAX_SECONDS: i64 = 9_000_000_000;
 /// within each other, and each transaction is two.
 const TXN_DEPTH_MAX: usize = 40;
 
-/// Why a range cannot be streamed. etcd answers `Unimplemented` with these texts, so that clients
+/// Why a range cannot be streamed. etcd returns `Unimplemented` with these texts, so that clients
 /// fall back to Range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StreamRefusal {

@@ -1,6 +1,6 @@
 //! Reading the state of the store at a revision, over rows that may be newer.
 //!
-//! A row of `latest` that is not newer than the revision is the answer; from a newer one the
+//! A row of `latest` that is not newer than the revision is the result; from a newer one the
 //! `previous` pointers lead to it.
 
 use std::ops::ControlFlow;
@@ -79,7 +79,7 @@ impl View for Shared {
     }
 }
 
-/// Why a scan could not answer.
+/// Why a scan has no result.
 #[derive(Debug)]
 pub(crate) enum ScanError {
     /// A record that a `previous` pointer names is not there: compaction passed the revision while
@@ -121,7 +121,7 @@ pub(crate) enum NeededData {
     Existence,
     /// Versions, revisions, lease; no pair.
     Metadata,
-    /// Metadata, and a pair without value and lease, as etcd answers `keys_only` from its index.
+    /// Metadata, and a pair without value and lease, as etcd returns `keys_only` from its index.
     KeyOnlyPair,
     /// Metadata and the stored pair.
     Pair,

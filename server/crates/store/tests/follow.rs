@@ -17,7 +17,7 @@ fn empty() -> (Applier, Reader) {
     open(Arc::new(MemoryEngine::new()), StoreOptions::default()).expect("the engine is empty")
 }
 
-/// The changes of a commit, as a follower learns them from a watch of all keys and from questions about leases.
+/// The changes of a commit, as a follower learns them from a watch of all keys and from requests about leases.
 fn told(committed: &Committed) -> Followed {
     let events = committed.events.iter().flat_map(|revision| &revision.events);
     let mut followed = Followed {
@@ -55,7 +55,7 @@ fn a_copy_has_the_same_history_at_every_revision() {
         let (mut copy, copy_reader) = empty();
         for _ in 0..300 {
             let command = random.command(source.revision());
-            // An error is an answer, and changes nothing.
+            // An error is a response, and changes nothing.
             let _ = source.execute(&command, 1).expect("memory does not fail");
             let committed = source.commit().expect("memory does not fail");
             let mut followed = told(&committed);

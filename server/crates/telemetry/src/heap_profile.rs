@@ -48,7 +48,7 @@ thread_local! {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SamplingAllocator<A>(pub A);
 
-// SAFETY: every call goes to the allocator inside with the arguments that came, and its answer goes back.
+// SAFETY: every call goes to the allocator inside with the arguments that came, and its result goes back.
 unsafe impl<A: GlobalAlloc> GlobalAlloc for SamplingAllocator<A> {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {

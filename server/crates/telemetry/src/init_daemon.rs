@@ -1,5 +1,5 @@
 //! Tells the init daemon that the member is ready: systemd starts etcd's units with `Type=notify`,
-//! and ends a service that never says so.
+//! and ends a service that never reports it.
 
 use std::ffi::{OsStr, OsString};
 use std::io;
@@ -7,7 +7,7 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-/// The variable in which systemd says where it listens.
+/// The variable in which systemd passes where it listens.
 const SOCKET_VARIABLE: &str = "NOTIFY_SOCKET";
 const READY: &[u8] = b"READY=1";
 

@@ -221,7 +221,7 @@ impl Sink {
                 LogOutput::Stdout => Ok(Output::Stdout),
                 LogOutput::File(path) => {
                     open_file(path, options.rotation.as_ref()).map_err(|error| {
-                        // The system's text does not say which file.
+                        // The system's text does not name the file.
                         let text = format!("open log output {}: {error}", path.display());
                         std::io::Error::new(error.kind(), text)
                     })

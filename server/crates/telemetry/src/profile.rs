@@ -22,7 +22,7 @@ pub enum ProfileError {
     Report(String),
 }
 
-/// Takes samples for some time and answers with an encoded `perftools.profiles.Profile`.
+/// Takes samples for some time and responds with an encoded `perftools.profiles.Profile`.
 ///
 /// # Errors
 /// See [`ProfileError`].

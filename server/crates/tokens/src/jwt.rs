@@ -1,4 +1,4 @@
-//! JSON web tokens: signed by the member that answers, read by every member with the key.
+//! JSON web tokens: signed by the member that responds, read by every member with the key.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

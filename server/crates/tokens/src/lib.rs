@@ -73,7 +73,7 @@ impl TokenProvider {
     /// (`--auth-token-ttl`, zero means 300 s).
     ///
     /// # Errors
-    /// When the option or a key is wrong; the text says what.
+    /// When the option or a key is wrong; the text names the fault.
     pub fn from_options(option: &str, ttl: Duration) -> Result<Self, TokenOptionsError> {
         let (kind, options) = decompose(option)?;
         match kind {

@@ -95,7 +95,7 @@ pub(crate) fn step(core: &Mutex<Core>) -> Result<bool, EngineError> {
             MutexGuard::unlocked(&mut core, || plan.read_piece())
         };
         if core.epoch != plan.epoch {
-            // The history was replaced meanwhile, and the old one may be gone: its answer, also an
+            // The history was replaced meanwhile, and the old one may be gone: its result, also an
             // error, means nothing.
             start_over(&mut core, &plan);
             return Ok(true);

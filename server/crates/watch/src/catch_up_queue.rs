@@ -7,7 +7,7 @@ use crate::slab::SlabKey;
 /// Watchers that share one scan, as in etcd.
 const WATCHERS_PER_SCAN_MAX: usize = 512;
 
-/// Watchers that wait for their turn: first come, first served, and by revision to find company.
+/// Watchers that wait to read: first come, first served, and by revision to find company.
 #[derive(Debug, Default)]
 pub(crate) struct CatchUpQueue {
     order: BTreeMap<u64, SlabKey>,

@@ -56,7 +56,7 @@ pub(crate) enum WatcherState {
     /// Gets every change as it comes; `position` among the members of its group. Left for `Paused`
     /// when its stream is full, for `Queued` when the hub lost changes.
     Synced { position: usize },
-    /// Waits for its turn to read the history from `next` on.
+    /// Waits to read the history from `next` on.
     Queued { next: i64, ticket: u64 },
     /// The catch-up reads the history for it right now. Its ticket identifies this turn.
     Reading { next: i64, ticket: u64 },
@@ -74,7 +74,7 @@ pub(crate) struct Watcher {
     progress_notify: bool,
     /// No events since the last turn of periodic progress.
     quiet: bool,
-    /// First revision at which progress says something about this watcher.
+    /// First revision at which progress is meaningful for this watcher.
     progress_from: i64,
 }
 
@@ -105,7 +105,7 @@ pub(crate) struct Group {
 struct StreamState {
     queue: Arc<StreamQueue>,
     watchers: HashMap<i64, SlabKey>,
-    /// Ids of watchers that were canceled because of compaction: etcd still answers a cancel
+    /// Ids of watchers that were canceled because of compaction: etcd still responds to a cancel
     /// request for them, and refuses the id until then.
     compacted: HashSet<i64>,
     next_watch_id: i64,
@@ -211,7 +211,7 @@ impl Core {
         self.progress_asked.retain(|asked| asked.0 != id);
     }
 
-    /// Answers a create request that the server refused.
+    /// Responds to a create request that the server refused.
     pub(crate) fn reject(
         &mut self,
         stream: StreamId,
@@ -319,7 +319,7 @@ impl Core {
     }
 
     /// A progress request: answered once the hub has done what is visible now, so that the
-    /// answer is not older than anything the client has read elsewhere on this member.
+    /// response is not older than anything the client has read elsewhere on this member.
     pub(crate) fn request_progress(&mut self, stream: StreamId) {
         let visible = self.visible_revision();
         if self.processed >= visible {
@@ -760,7 +760,7 @@ pub(crate) struct EventEncoder<'a> {
 
 impl<'a> EventEncoder<'a> {
     /// `compact_revision`: set where the event comes from the history, so that every member
-    /// answers alike, however far it is with deleting.
+    /// responds alike, however far it is with deleting.
     pub(crate) fn new(event: &'a StoredEvent, compact_revision: Option<i64>) -> Self {
         Self {
             event,

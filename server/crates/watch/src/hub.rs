@@ -66,7 +66,7 @@ impl Hub {
 
     /// The apply thread has committed these changes, and `revision` is the published revision now.
     /// To be called in order, by one thread, after readers can see the changes and before clients
-    /// get their answers. Never waits for a client; drops everything when there is no watcher.
+    /// get their responses. Never waits for a client; drops everything when there is no watcher.
     pub fn publish(&self, committed: Vec<RevisionEvents>, revision: i64) {
         self.shared.inbox.publish(committed, revision);
     }

@@ -127,7 +127,7 @@ impl WatchOutput {
     }
 
     /// Splits at event boundaries into responses below `limit` bytes; one event is never split. All
-    /// but the last say `fragment`.
+    /// but the last have `fragment`.
     pub(crate) fn into_fragments(self, limit: usize) -> Vec<Self> {
         let limit = limit.saturating_sub(RESPONSE_FIELDS_BYTES_MAX);
         if self.events.len() < limit {

@@ -54,7 +54,7 @@ impl Ring {
     }
 
     /// Revisions of `from..=to`, about `bytes_max` of them and at least one if there is one; and the
-    /// first revision that is not covered by the answer.
+    /// first revision that is not covered by the response.
     pub(crate) fn read(
         &self,
         from: i64,

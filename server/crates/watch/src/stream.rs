@@ -54,8 +54,8 @@ impl StreamControl {
         self.shared.with_core(|core| core.request_progress(self.id));
     }
 
-    /// Progress that the client has not asked for yet, as an answer to [`Self::request_progress`]. Nothing happens unless all
-    /// watchers of the stream ask for progress.
+    /// Progress that the client has not asked for yet, as a response to [`Self::request_progress`]. Nothing happens unless
+    /// all watchers of the stream ask for progress.
     pub fn offer_progress(&self) {
         self.shared.with_core(|core| core.offer_progress(self.id));
     }
@@ -65,7 +65,7 @@ impl StreamControl {
         Arc::ptr_eq(&self.queue, &other.queue)
     }
 
-    /// Whether another request should be read: false while the client leaves too many answers
+    /// Whether another request should be read: false while the client leaves too many responses
     /// unread. To be asked again after each response that was taken.
     pub fn takes_requests(&self) -> bool {
         self.queue.takes_requests()

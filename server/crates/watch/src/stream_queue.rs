@@ -11,7 +11,7 @@ use crate::output::WatchOutput;
 /// Memory of a queued response beside its events.
 const OUTPUT_OVERHEAD_BYTES: usize = 128;
 
-/// Answers to requests (created, canceled, progress) that may wait before the server should stop
+/// Responses to requests (created, canceled, progress) that may wait before the server should stop
 /// reading requests. etcd buffers 16; a client may well create a thousand watchers at once.
 const CONTROL_OUTPUTS_MAX: usize = 1024;
 
@@ -59,7 +59,7 @@ impl StreamQueue {
         }
     }
 
-    /// Queues an answer to a request, whatever the bound: the requests are what is bounded.
+    /// Queues a response to a request, whatever the bound: the requests are what is bounded.
     pub(crate) fn push_control(&self, output: WatchOutput, wakers: &mut Vec<Waker>) {
         let mut state = self.state.lock();
         // Progress that was not read yet is outdated by newer progress: a client that only asks
@@ -135,7 +135,7 @@ impl StreamQueue {
         self.limit / 2
     }
 
-    /// The next response. `taken` is the part that the caller holds; the second value says that a
+    /// The next response. `taken` is the part that the caller holds; the second value means that a
     /// paused queue has room again.
     pub(crate) fn take_next(
         &self,
@@ -180,7 +180,7 @@ impl StreamQueue {
         self.bytes.load(Ordering::SeqCst)
     }
 
-    /// Whether few enough answers wait that another request should be read.
+    /// Whether few enough responses wait that another request should be read.
     pub(crate) fn takes_requests(&self) -> bool {
         self.control.load(Ordering::Relaxed) < CONTROL_OUTPUTS_MAX
     }

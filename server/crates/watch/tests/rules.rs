@@ -54,7 +54,8 @@ fn changes_that_come_one_by_one_are_answered_one_by_one() {
     assert_eq!(client.all(), ["0 @2: PUT k1=a (2)", "0 @3: PUT k2=b (3)"]);
 }
 
-/// Etcd does so for a watcher that keeps up, and clients read one answer for each of their writes.
+/// Etcd does so for a watcher that keeps up, and clients read one response for each of their
+/// writes.
 #[test]
 fn changes_that_come_together_are_answered_one_by_one_unless_they_are_many() {
     for (changes, apart) in [(1, true), (16, true), (17, false), (100, false)] {
@@ -330,7 +331,7 @@ fn progress_never_overtakes_events() {
     let mut client = store.client();
     client.create(&watch("k"));
     store.put("k", "2");
-    // The hub has not seen revision 2 yet: the answer waits for it.
+    // The hub has not seen revision 2 yet: the response waits for it.
     client.stream.request_progress();
     assert_eq!(client.all(), Vec::<String>::new());
     store.settle();

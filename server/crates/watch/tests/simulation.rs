@@ -117,7 +117,7 @@ struct Expected {
     event: Event,
 }
 
-/// A watcher as its client knows it.
+/// A watcher as its client sees it.
 struct Watcher {
     request: WatchCreateRequest,
     range: KeyRange,

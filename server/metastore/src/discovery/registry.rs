@@ -32,7 +32,7 @@ const FULL_CLUSTER: &str = "discovery: cluster is full";
 const INVALID_URL: &str = "discovery: invalid peer URL";
 
 /// Enters this member (`name=url[,name=url]`) into the registry and waits until all have come.
-/// Returns the text of an `--initial-cluster`. A registry that does not answer is asked again for
+/// Returns the text of an `--initial-cluster`. A registry that does not respond is asked again for
 /// ever, as by etcd.
 ///
 /// # Errors

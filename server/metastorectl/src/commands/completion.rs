@@ -74,7 +74,7 @@ fn bash() -> String {
 }
 
 /// Returns the script of bash with what makes it a file for `fpath`. zsh reads such a file at the first completion, which
-/// the last line answers.
+/// the last line handles.
 fn zsh() -> String {
     format!(
         "#compdef metastorectl\nautoload -U +X bashcompinit && bashcompinit\n{}\

@@ -22,7 +22,7 @@ use crate::failure::Failure;
 use crate::flags::{Kind, flag};
 use crate::watch::Watch;
 
-/// Life of a session's lease in seconds, unless a flag says another; clientv3's.
+/// Life of a session's lease in seconds, unless a flag sets another; clientv3's.
 const SESSION_TTL_SECONDS: i64 = 60;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -64,7 +64,7 @@ impl Session {
         let life = Duration::from_secs(lease.ttl.unsigned_abs());
         let client = client.clone();
         let renewing = tokio::spawn(async move {
-            // It says nothing that could fail.
+            // It prints nothing, so no output can fail.
             let _ = renew_until_gone(&client, lease.id, since, life, |_| Ok(())).await;
         });
         Ok(Self { lease: lease.id, renewing, lost })
@@ -228,7 +228,7 @@ async fn interrupted() -> Result<(), Failure> {
     Ok(())
 }
 
-/// Queues for a lock or an election, and waits until it is first. Returns its key, as the answer that shows it.
+/// Queues for a lock or an election, and waits until it is first. Returns its key, as the response that shows it.
 async fn take(
     client: &Client,
     name: &OsStr,

@@ -140,7 +140,7 @@ async fn keep_alive(context: Context) -> Result<(), Failure> {
 /// long as it lives: another client may have its keys then.
 ///
 /// # Errors
-/// Those of `renewed`, which gets each answer.
+/// Those of `renewed`, which gets each response.
 pub(super) async fn renew_until_gone(
     client: &Client,
     id: i64,

@@ -21,7 +21,7 @@ use crate::terminal::say;
 const CHECKSUM_BYTES: u64 = 32;
 /// The rest of a snapshot is made of pieces of this length.
 const PIECE_BYTES: u64 = 512;
-/// How often a snapshot says at a terminal how far it is.
+/// How often a snapshot shows at a terminal how far it is.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -96,7 +96,7 @@ async fn alarms(context: Context, action: pb::alarm_request::AlarmAction) -> Res
     if action == pb::alarm_request::AlarmAction::Get {
         return context.printer.alarms(&listed);
     }
-    // As clientv3: one call for each alarm, one answer for all.
+    // As clientv3: one call for each alarm, one response for all.
     let mut cleared = pb::AlarmResponse::default();
     for alarm in listed.alarms {
         let answer = call(action, alarm.member_id, alarm.alarm).await?;

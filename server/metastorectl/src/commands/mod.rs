@@ -186,17 +186,17 @@ pub const GLOBAL_FLAGS: &[FlagSpec] = &[
 pub struct Context {
     /// Flags and arguments.
     pub arguments: Arguments,
-    /// Shows answers.
+    /// Shows responses.
     pub printer: Printer,
     /// How to reach the members.
     pub options: ClientOptions,
 }
 
 impl Context {
-    /// A connection to the first member that answers.
+    /// A connection to the first member that responds.
     ///
     /// # Errors
-    /// None answers.
+    /// None responds.
     pub async fn client(&self) -> Result<Client, Failure> {
         Client::connect(&self.options).await
     }
@@ -214,7 +214,7 @@ fn commands() -> impl Iterator<Item = &'static Command> {
 /// Runs the command that the arguments name.
 ///
 /// # Errors
-/// With the exit code and what to say.
+/// With the exit code and the message.
 pub fn run(arguments: &[OsString]) -> Result<(), Failure> {
     let (command, rest) = match find(arguments)? {
         ParsedCommand::Command(command, rest) => (command, rest),

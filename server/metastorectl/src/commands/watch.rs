@@ -196,7 +196,7 @@ async fn interact(
                 continue;
             }
             place = watches.requests.reserve(), if unsent.is_some() => {
-                // The stream's end is noticed when its answers end.
+                // The stream's end is noticed when its responses end.
                 if let (Ok(place), Some(request)) = (place, unsent.take()) {
                     place.send(request);
                 }
@@ -256,7 +256,7 @@ async fn show(
     exec_of: &[Vec<OsString>],
 ) -> Result<(), Failure> {
     if answer.created && !answer.canceled {
-        // clientv3 keeps this answer to itself.
+        // clientv3 keeps this response to itself.
         return Ok(());
     }
     if answer.canceled {

@@ -48,7 +48,7 @@ impl Lines {
         let header = header.cloned().unwrap_or_default();
         self.id(printer, "ClusterID", header.cluster_id);
         self.id(printer, "MemberID", header.member_id);
-        // Answers that are not about keys have no revision.
+        // Responses that are not about keys have no revision.
         if header.revision > 0 {
             self.field("Revision", header.revision);
         }

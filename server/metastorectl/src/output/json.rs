@@ -189,7 +189,7 @@ fn pairs(pairs: &[EncodedKeyValue]) -> Vec<String> {
     pairs.iter().map(pair).collect()
 }
 
-/// The answer to Range.
+/// The response to Range.
 pub fn range(answer: &pb::RangeResponse) -> String {
     response(answer.header.as_ref())
         .list("kvs", &pairs(&answer.kvs))
@@ -198,12 +198,12 @@ pub fn range(answer: &pb::RangeResponse) -> String {
         .end()
 }
 
-/// The answer to Put.
+/// The response to Put.
 pub fn put(answer: &pb::PutResponse) -> String {
     response(answer.header.as_ref()).optional("prev_kv", answer.prev_kv.as_ref().map(pair)).end()
 }
 
-/// The answer to DeleteRange.
+/// The response to DeleteRange.
 pub fn delete_range(answer: &pb::DeleteRangeResponse) -> String {
     response(answer.header.as_ref())
         .number("deleted", answer.deleted)
@@ -211,7 +211,7 @@ pub fn delete_range(answer: &pb::DeleteRangeResponse) -> String {
         .end()
 }
 
-/// The answer to Txn.
+/// The response to Txn.
 pub fn txn(answer: &pb::TxnResponse) -> String {
     use pb::response_op::Response;
     let responses: Vec<_> = answer
@@ -282,7 +282,7 @@ pub fn member(member: &pb::Member, hex: bool) -> String {
         .end()
 }
 
-/// The answer to a call about members; `added` only for MemberAdd.
+/// The response to a call about members; `added` only for MemberAdd.
 pub fn members(
     answer: Option<&pb::ResponseHeader>,
     added: Option<&pb::Member>,
@@ -314,7 +314,7 @@ pub fn members(
         .end()
 }
 
-/// The answer to Status.
+/// The response to Status.
 pub fn status(answer: &pb::StatusResponse) -> String {
     let errors: Vec<_> = answer.errors.iter().map(|error| string(error)).collect();
     response(answer.header.as_ref())
@@ -341,7 +341,7 @@ pub fn status(answer: &pb::StatusResponse) -> String {
         .end()
 }
 
-/// The answer to HashKV.
+/// The response to HashKV.
 pub fn hash_kv(answer: &pb::HashKvResponse) -> String {
     response(answer.header.as_ref())
         .number("hash", answer.hash)
@@ -350,7 +350,7 @@ pub fn hash_kv(answer: &pb::HashKvResponse) -> String {
         .end()
 }
 
-/// The answer to Alarm.
+/// The response to Alarm.
 pub fn alarms(answer: &pb::AlarmResponse) -> String {
     let alarms: Vec<_> = answer
         .alarms
@@ -362,7 +362,7 @@ pub fn alarms(answer: &pb::AlarmResponse) -> String {
     response(answer.header.as_ref()).list("alarms", &alarms).end()
 }
 
-/// The answer to RoleGet.
+/// The response to RoleGet.
 pub fn role(answer: &pb::AuthRoleGetResponse) -> String {
     let permissions: Vec<_> = answer
         .perm

@@ -1,4 +1,4 @@
-//! How answers are shown: `--write-out`.
+//! How responses are shown: `--write-out`.
 
 pub mod fields;
 pub mod json;
@@ -30,7 +30,7 @@ pub enum Format {
     Table,
 }
 
-/// Shows answers.
+/// Shows responses.
 #[derive(Clone, Copy, Debug)]
 pub struct Printer {
     /// The format.
@@ -111,7 +111,7 @@ impl Printer {
         Ok(Self { format, hex, value_only: false })
     }
 
-    /// There is no such form of this answer.
+    /// There is no such form of this response.
     fn unsupported<T>(&self) -> Result<T, Failure> {
         let name = match self.format {
             Format::Simple => "simple",
@@ -227,7 +227,7 @@ impl Printer {
         Ok(())
     }
 
-    /// Lease revoke. The answer that clientv3 gives etcdctl has lost its form as a message.
+    /// Lease revoke. The response that clientv3 gives etcdctl has lost its form as a message.
     pub fn lease_revoke(&self, sentence: &str, answer: &pb::LeaseRevokeResponse) -> PrintResult {
         if self.format == Format::Protobuf {
             return Err(Failure::new(
@@ -351,7 +351,8 @@ impl Printer {
         Ok(())
     }
 
-    /// Member add, remove, update and promote, whose answers have a sentence, a header and members.
+    /// Member add, remove, update and promote, whose responses have a sentence, a header and
+    /// members.
     pub fn members(
         &self,
         sentence: String,
@@ -480,7 +481,7 @@ impl Printer {
         )
     }
 
-    /// An answer that is a sentence, or its header.
+    /// A response that is a sentence, or its header.
     pub fn sentence(&self, sentence: impl AsRef<[u8]>, answer: &impl HeaderOnly) -> PrintResult {
         self.show(
             answer,

@@ -1,16 +1,16 @@
-//! Answers to serializable reads, kept until a call through this proxy changes what they show.
+//! Responses to serializable reads, kept until a call through this proxy changes what they show.
 //!
 //! As in etcd, a cached response may be arbitrarily old: the proxy does not see writes on other ways. Serializable reads
-//! promise no more. Unlike etcd's, this cache never keeps an answer that a write overtook on its way.
+//! promise no more. Unlike etcd's, this cache never keeps a response that a write overtook on its way.
 
 use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-/// Answers that are kept; etcd's number.
+/// Responses that are kept; etcd's number.
 const ENTRIES_MAX: usize = 2048;
-/// Bytes of all kept answers together, so that long lists do not fill the memory.
+/// Bytes of all kept responses together, so that long lists do not fill the memory.
 const BYTES_MAX: usize = 64 << 20;
 /// The end of a range that has no end.
 const NO_END: &[u8] = b"\0";
@@ -44,7 +44,7 @@ impl Interval {
     }
 }
 
-/// A read whose answer can be kept.
+/// A read whose response can be kept.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CacheKey {
     /// The encoded request, as a serializable one.
@@ -58,7 +58,7 @@ pub struct CacheKey {
 /// Result of a look-up in the cache.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CacheResult {
-    /// The answer.
+    /// The response.
     Hit(Bytes),
     /// Its revision was compacted.
     Compacted,
@@ -66,7 +66,7 @@ pub enum CacheResult {
     Miss,
 }
 
-/// The answers.
+/// The responses.
 #[derive(Default)]
 pub struct Cache {
     state: Mutex<State>,
@@ -75,7 +75,7 @@ pub struct Cache {
 #[derive(Default)]
 struct State {
     entries: HashMap<Bytes, Entry>,
-    /// Questions by the time of their last use.
+    /// Requests by the time of their last use.
     uses: BTreeMap<u64, Bytes>,
     /// Counts uses and reads.
     clock: u64,
@@ -99,7 +99,7 @@ pub struct Read<'a> {
 }
 
 impl Cache {
-    /// Looks up the answer to a read.
+    /// Looks up the response to a read.
     pub fn get(&self, question: &CacheKey) -> CacheResult {
         let mut state = self.state.lock();
         if question.revision > 0 && question.revision < state.compacted {
@@ -112,7 +112,7 @@ impl Cache {
         }
     }
 
-    /// Notes that a question is being asked. Its answer is kept unless a write comes in between.
+    /// Notes that a request is being sent. Its response is kept unless a write comes in between.
     pub fn begin(&self, question: CacheKey) -> Read<'_> {
         let mut state = self.state.lock();
         let number = state.tick();
@@ -120,7 +120,7 @@ impl Cache {
         Read { cache: self, number, question }
     }
 
-    /// Forgets the answers that show keys of the interval as they are now.
+    /// Forgets the responses that show keys of the interval as they are now.
     pub fn invalidate(&self, changed: &Interval) {
         let mut state = self.state.lock();
         for (interval, is_overtaken) in state.reads.values_mut() {
@@ -144,14 +144,14 @@ impl Cache {
         state.compacted = state.compacted.max(revision);
     }
 
-    /// How many answers are kept.
+    /// How many responses are kept.
     pub fn size(&self) -> usize {
         self.state.lock().entries.len()
     }
 }
 
 impl Read<'_> {
-    /// Keeps the answer.
+    /// Keeps the response.
     pub fn answered(self, answer: &Bytes) {
         let mut state = self.cache.state.lock();
         let overtaken = state.reads.get(&self.number).is_none_or(|read| read.1);

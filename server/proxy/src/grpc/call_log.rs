@@ -1,5 +1,5 @@
-//! `--experimental-enable-grpc-logging`: a line for each message of clients and each answer to them, as etcd's
-//! proxy writes them. Values, passwords and tokens are left out, which etcd's does not.
+//! `--experimental-enable-grpc-logging`: a line for each message of clients and each response to them, as
+//! etcd's proxy writes them. Values, passwords and tokens are left out, which etcd's does not.
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -55,7 +55,7 @@ impl CallLog {
         Body::new(Logged::new(self.clone(), Side::Client, body))
     }
 
-    /// The same answer, whose messages are logged when they are sent.
+    /// The same response, whose messages are logged when they are sent.
     pub fn response(&self, response: Response<Body>) -> Response<Body> {
         if let Some(status) = Status::from_header_map(response.headers()) {
             self.failed(&status);

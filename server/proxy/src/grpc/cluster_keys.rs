@@ -15,7 +15,7 @@ use super::namespace::Namespace;
 
 /// How often each endpoint is asked for a newer revision; clientv3's number.
 const ORDER_TRIES_PER_ENDPOINT: usize = 5;
-/// Pause between two such questions.
+/// Pause between two such requests.
 const ORDER_PAUSE: Duration = Duration::from_millis(10);
 /// clientv3's text.
 const NO_GREATER_REVISION: &str =
@@ -88,7 +88,7 @@ impl ClusterKeys {
         Ok(encode(&answer))
     }
 
-    /// Asks again as long as the answer is older than what was shown before.
+    /// Asks again as long as the response is older than what was shown before.
     async fn ordered(&self, headers: &HeaderMap, message: Bytes) -> Result<Bytes, Status> {
         let path = rpc::RANGE.path();
         let Some(shown) = &self.shown_revision else {

@@ -26,22 +26,22 @@ const WATCH_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a member may take to show its metrics.
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Answers plain HTTP.
+/// Handles plain HTTP.
 pub struct HttpProxy {
     /// The cluster.
     pub upstream: Cluster,
-    /// This proxy as clients reach it; nothing: it does not say where that is.
+    /// This proxy as clients reach it; nothing: it advertises no address.
     pub itself: Option<Cluster>,
     /// The proxy's metrics.
     pub metrics: ProxyMetrics,
-    /// Knows how many watches are shared.
+    /// Counts how many watches are shared.
     pub watches: WatchProxy,
     /// `--enable-pprof`.
     pub enable_pprof: bool,
 }
 
 impl HttpProxy {
-    /// Answers a request; `is_main`: on the port for clients.
+    /// Handles a request; `is_main`: on the port for clients.
     pub async fn call(&self, request: &Request<()>, is_main: bool) -> Answer {
         let path = request.uri().path();
         if is_main
@@ -80,7 +80,7 @@ impl HttpProxy {
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
             .await
             .map_err(io::Error::other)?;
-        // It ends when the answer is read.
+        // It ends when the response is read.
         tokio::spawn(connection);
         let request = Request::get("/metrics")
             .header(header::HOST, authority)

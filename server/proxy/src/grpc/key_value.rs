@@ -24,7 +24,7 @@ use super::cache::{Cache, CacheKey, CacheResult, Interval};
 use super::cluster_keys::{ClusterKeys, decode, encode};
 use super::metrics::ProxyMetrics;
 
-/// Answers key-value calls.
+/// Handles key-value calls.
 pub struct KeyValueProxy {
     keys: Arc<ClusterKeys>,
     cache: Cache,
@@ -37,7 +37,7 @@ impl KeyValueProxy {
         Self { keys, cache: Cache::default(), metrics }
     }
 
-    /// Answers `Range`.
+    /// Handles `Range`.
     ///
     /// # Errors
     /// The cluster's.
@@ -46,7 +46,7 @@ impl KeyValueProxy {
         if request.key.is_empty() {
             return Err(EtcdError::EmptyKey.into());
         }
-        // A user's answer must not be shown to another user.
+        // A user's response must not be shown to another user.
         if !is_anonymous(headers) {
             return self.keys.range(headers, request, message).await;
         }
@@ -71,7 +71,7 @@ impl KeyValueProxy {
         Ok(answer)
     }
 
-    /// Answers `RangeStream`.
+    /// Handles `RangeStream`.
     ///
     /// # Errors
     /// The cluster's, when it comes at once.
@@ -112,7 +112,7 @@ impl KeyValueProxy {
         }))
     }
 
-    /// Answers `Put`.
+    /// Handles `Put`.
     ///
     /// # Errors
     /// The cluster's.
@@ -135,7 +135,7 @@ impl KeyValueProxy {
         self.change(asked, &[interval]).await
     }
 
-    /// Answers `DeleteRange`.
+    /// Handles `DeleteRange`.
     ///
     /// # Errors
     /// The cluster's.
@@ -158,7 +158,7 @@ impl KeyValueProxy {
         self.change(asked, &[interval]).await
     }
 
-    /// Answers `Txn`.
+    /// Handles `Txn`.
     ///
     /// # Errors
     /// The cluster's.
@@ -176,7 +176,7 @@ impl KeyValueProxy {
         self.change(asked, &changed).await
     }
 
-    /// Answers `Compact`.
+    /// Handles `Compact`.
     ///
     /// # Errors
     /// The cluster's.
@@ -205,8 +205,8 @@ impl KeyValueProxy {
     }
 }
 
-/// A change on its way. Later reads must not get older answers from the cache. That also holds after a change
-/// that failed or whose client has gone, because it may have been executed.
+/// A change on its way. Later reads must not get older responses from the cache. That also holds after a
+/// change that failed or whose client has gone, because it may have been executed.
 struct Change<'a> {
     cache: &'a Cache,
     changed: &'a [Interval],

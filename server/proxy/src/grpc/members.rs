@@ -76,7 +76,7 @@ impl Entry {
     }
 }
 
-/// Knows the proxies.
+/// Tracks the proxies.
 pub struct Members {
     upstream: Cluster,
     namespace: Namespace,
@@ -96,7 +96,7 @@ impl Members {
         Arc::new(Self { upstream, namespace, options, entries: Mutex::default() })
     }
 
-    /// Enters this proxy and watches the entries of the other ones, if the options say so.
+    /// Enters this proxy and watches the entries of the other ones, if the options ask for it.
     pub fn start(self: &Arc<Self>) {
         if self.options.prefix.is_empty() {
             return;
@@ -107,7 +107,7 @@ impl Members {
         }
     }
 
-    /// Answers `MemberList`.
+    /// Handles `MemberList`.
     ///
     /// # Errors
     /// The cluster's; an entry that is not in etcd's form.
@@ -205,7 +205,7 @@ impl Members {
         }
     }
 
-    /// Reads the entries and follows their changes until the watch ends, and says why.
+    /// Reads the entries and follows their changes until the watch ends, and returns why.
     async fn follow(&self) -> Result<Infallible, Status> {
         let folder = self.folder();
         let key = self.namespace.key(folder.as_bytes());

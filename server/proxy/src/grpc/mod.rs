@@ -7,7 +7,7 @@
 //!                            └─► everything else, as it is ────┘
 //! ```
 //!
-//! Knows the API and nothing of a member: it has no data, and what it keeps it can lose.
+//! Uses the API and nothing of a member: it has no data, and what it keeps it can lose.
 
 mod cache;
 mod call_log;
@@ -318,7 +318,7 @@ async fn accept(socket: Socket, endpoint: Arc<ClientEndpoint>, serving: Arc<Serv
     }
 }
 
-/// Answers clients.
+/// Serves clients.
 struct Proxy {
     upstream: Cluster,
     namespace: Namespace,
@@ -383,7 +383,7 @@ impl Proxy {
         })
     }
 
-    /// Answers a call whose messages are not compressed.
+    /// Handles a call whose messages are not compressed.
     async fn call_grpc(
         self: Arc<Self>,
         request: Request<RequestBody>,

@@ -99,7 +99,7 @@ impl Namespace {
             Some(Request::RequestPut(put)) => self.put(put),
             Some(Request::RequestDeleteRange(delete)) => self.delete_range(delete),
             Some(Request::RequestTxn(txn)) => self.txn(txn),
-            // The cluster says what it thinks of an operation that is none.
+            // The cluster decides about an operation that is none.
             None => Ok(()),
         }
     }

@@ -202,7 +202,7 @@ impl Options {
         })
     }
 
-    /// TLS with the cluster; nothing: only for endpoints that say `https://`.
+    /// TLS with the cluster; nothing: only for endpoints that begin with `https://`.
     pub fn dial_tls(&self) -> Option<TlsSettings> {
         let is_given = [&self.cacert, &self.cert, &self.key].iter().any(|file| !file.is_empty());
         (is_given || self.insecure_skip_tls_verify).then(|| TlsSettings {

@@ -6,7 +6,7 @@
 //! client streams ─► receivers ─┘      (one group of broadcasts for each subject)
 //! ```
 //!
-//! A new watch is always opened in the cluster, which says whether it may be and where it begins. As soon as
+//! A new watch is always opened in the cluster, which decides whether it may be and where it begins. As soon as
 //! another broadcast of the same subject is not ahead of it, its receivers move there. Each receiver has the
 //! revision that it needs next, so it gets each event once.
 //!
@@ -45,11 +45,11 @@ use super::namespace::Namespace;
 
 /// The largest message of a client; grpc-go's default.
 pub const RECEIVE_BYTES_MAX: usize = 4 << 20;
-/// Answers that wait for a client; etcd's number. One that reads more slowly comes again by itself.
+/// Responses that wait for a client; etcd's number. One that reads more slowly comes again by itself.
 const QUEUE_ANSWERS_MAX: usize = 1024;
 /// Pause before a watch of the cluster is opened again.
 const REOPEN_PAUSE: Duration = Duration::from_millis(100);
-/// Size above which answers are cut for clients that ask for it: etcd's largest request and its overhead.
+/// Size above which responses are cut for clients that ask for it: etcd's largest request and its overhead.
 const FRAGMENT_BYTES: usize = (3 << 19) + (512 << 10);
 /// The number of a watch that was never created.
 const NO_WATCH_ID: i64 = -1;
@@ -163,7 +163,7 @@ struct Watches {
 }
 
 impl ClientStream {
-    /// Queues an answer. A client that does not read has its stream ended, and begins again where it is.
+    /// Queues a response. A client that does not read has its stream ended, and begins again where it is.
     fn send(&self, answer: &WatchResponse) {
         let sent = self.answers.try_send(frame::encode(answer));
         if let Err(mpsc::error::TrySendError::Full(_)) = sent {
@@ -265,7 +265,7 @@ impl WatchProxy {
     }
 
     /// Reads the requests of a client, until it leaves, one after the other: clients identify their watches by
-    /// the order of the answers.
+    /// the order of the responses.
     async fn read(self, headers: HeaderMap, body: RequestBody, stream: Arc<ClientStream>) {
         let mut requests = Requests::new(body);
         loop {
@@ -512,7 +512,7 @@ impl Group {
         None
     }
 
-    /// Sends an answer to the receivers of a broadcast. Returns whether its watch is still needed.
+    /// Sends a response to the receivers of a broadcast. Returns whether its watch is still needed.
     fn tell(&mut self, number: u64, answer: WatchResponse, coalesced: &IntCounter) -> bool {
         let Some(position) = self.position(number) else {
             return false;
@@ -678,7 +678,7 @@ fn text_of(reason: &str) -> &str {
     }
 }
 
-/// Cuts an answer that is too large between its events.
+/// Cuts a response that is too large between its events.
 fn fragments(answer: WatchResponse) -> Vec<WatchResponse> {
     if answer.encoded_len() < FRAGMENT_BYTES {
         return vec![answer];

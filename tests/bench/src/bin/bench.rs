@@ -12,7 +12,7 @@ use metastore_bench::rows::{Group, Plan, measure_group, names};
 use metastore_bench::servers::Program;
 use rustix::fs::statfs;
 
-/// `f_type` of tmpfs, where an fsync costs nothing and a benchmark of a store says nothing.
+/// `f_type` of tmpfs, where an fsync costs nothing and a benchmark of a store shows nothing.
 const TMPFS_MAGIC: i64 = 0x0102_1994;
 
 /// How long the bare speed of the disk is measured.

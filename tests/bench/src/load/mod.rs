@@ -1,7 +1,7 @@
 //! One run of one kind of load, and what it measured.
 //!
 //! A run is a closed loop by default: `clients` calls are outstanding at any time, each client
-//! sends its next request when it has the answer to the last. With a rate it is an open loop: calls
+//! sends its next request when it has the response to the last. With a rate it is an open loop: calls
 //! have their time, and a call that could not be sent in time counts its waiting as latency, so a
 //! server that stands still for a second shows it in every call of that second.
 
@@ -64,7 +64,7 @@ pub enum Operation {
     PageRandom,
     /// Count the key space.
     Count,
-    /// The whole key space by one streamed answer; one key is one operation.
+    /// The whole key space by one streamed response; one key is one operation.
     RangeStream,
     /// Puts on a prefix that `watchers` watch; one delivered event is one operation.
     Watch,
@@ -110,7 +110,7 @@ pub struct LoadOptions {
     pub watchers: usize,
     /// Streams that the watchers share.
     pub streams: usize,
-    /// Calls per second over all clients; `None`: as fast as answers come.
+    /// Calls per second over all clients; `None`: as fast as responses come.
     pub rate: Option<f64>,
     /// Time before the measurement begins. Not used by [`Operation::Fill`].
     pub warm_up: Duration,

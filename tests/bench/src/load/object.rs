@@ -1,6 +1,6 @@
 //! Values like those of an API server: Pods with the fields that most of them have.
 //!
-//! Random bytes do not compress and real objects do, so the disk space that they take is another question than that
+//! Random bytes do not compress and real objects do, so the disk space that they take is another matter than that
 //! of a rate. Names, identities, addresses and times differ from Pod to Pod; everything else repeats, as it does in a
 //! cluster with a few hundred workloads.
 

@@ -206,7 +206,7 @@ impl Worker {
         Ok(1)
     }
 
-    /// Each client has keys of its own, so a conflict happens only before it knows their revisions.
+    /// Each client has keys of its own, so a conflict happens only before it has their revisions.
     async fn compare_and_swap(&mut self, recorder: &mut Recorder) -> Result<u64, CallError> {
         let index = self.swap_next % self.swap_keys.len();
         self.swap_next += 1;
@@ -287,7 +287,7 @@ impl Worker {
         }
     }
 
-    /// An answer with fewer bytes than the values alone have is not the answer to the question.
+    /// A response with fewer bytes than the values alone have does not match the request.
     fn expect_bytes(&self, values: u64, bytes: usize) -> Result<(), CallError> {
         let least = usize::try_from(values).unwrap_or(usize::MAX).saturating_mul(self.value_bytes);
         if bytes < least {

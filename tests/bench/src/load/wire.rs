@@ -48,7 +48,7 @@ pub fn bytes(message: &[u8], wanted: u64) -> &[u8] {
         .unwrap_or_default()
 }
 
-/// The revision in the header of an answer; every answer has its header in field 1.
+/// The revision in the header of a response; every response has its header in field 1.
 pub fn header_revision(answer: &[u8]) -> i64 {
     number(bytes(answer, 1), 3).cast_signed()
 }

@@ -64,7 +64,7 @@ async fn the_owner_of_a_member_gives_root_another_password() {
         member.restart().await;
         assert_eq!(revision(&cluster.members[1]).await, set_at);
 
-        // A file that is not there is said at once.
+        // A file that is not there is reported at once.
         let member = &mut cluster.members[1];
         member.terminate().await;
         std::fs::remove_file(&file).unwrap();

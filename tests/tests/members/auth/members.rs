@@ -57,7 +57,7 @@ async fn a_follower_answers_what_etcds_follower_answers() {
     matrix::tokens_of_passwords(&mut stores).await;
 }
 
-/// Answers of leader and follower about leadership, the learner and unknown members.
+/// Responses of leader and follower about leadership, the learner and unknown members.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs programs of others"]
 async fn leadership_is_handed_over_as_in_etcd() {
@@ -132,7 +132,7 @@ fn shown(what: &str, result: Result<(), tonic::Status>) -> String {
     }
 }
 
-/// A member that lags does not know of the key yet when the client asks.
+/// A member that lags does not have the key yet when the client asks.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lease_shows_no_key_that_was_attached_a_moment_ago() {
     let mut cluster = Cluster::start_with(Program::MetaStore, 3, &[CHEAP]).await;
@@ -153,7 +153,7 @@ async fn a_lease_shows_no_key_that_was_attached_a_moment_ago() {
         assert_eq!(root.run(&attached).await, "ok");
         let mut asking = alice.clone();
         let answer = tokio::spawn(async move { asking.run(&question).await });
-        // Time for the question to be at the member before it wakes.
+        // Time for the request to be at the member before it wakes.
         tokio::time::sleep(Duration::from_millis(50)).await;
         cluster.members[lagging].resume();
         let answer = answer.await.unwrap();

@@ -662,7 +662,7 @@ impl Session {
         }))
     }
 
-    /// The health service. Its answer has a number as its first field, as a `LeaseStatus` has.
+    /// The health service. Its response has a number as its first field, as a `LeaseStatus` has.
     async fn health(&self, who: &str) -> Answer {
         let mut grpc = tonic::client::Grpc::new(self.client.channel.clone());
         grpc.ready().await.map_err(|error| Status::unknown(error.to_string()))?;

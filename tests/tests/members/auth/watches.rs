@@ -27,7 +27,7 @@ fn creation(key: &'static str) -> WatchRequest {
 }
 
 impl Stream {
-    /// With its first watch: etcd says nothing before that.
+    /// With its first watch: etcd sends nothing before that.
     async fn open(session: &mut Session, who: &str, key: &'static str) -> Self {
         let (requests, receiver) = mpsc::channel(8);
         requests.send(creation(key)).await.unwrap();
@@ -40,7 +40,7 @@ impl Stream {
         self.requests.send(creation(key)).await.unwrap();
     }
 
-    /// The next answer, in one line.
+    /// The next response, in one line.
     async fn next(&mut self) -> String {
         match tokio::time::timeout(deadline(LIMIT), self.answers.next()).await {
             Err(_) => "no answer".to_owned(),

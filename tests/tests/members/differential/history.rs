@@ -1,4 +1,4 @@
-//! How much of the past comes in one answer of a watch, and in which term a cluster begins.
+//! How much of the past comes in one response of a watch, and in which term a cluster begins.
 
 use futures::StreamExt;
 use metastore_proto::etcdserverpb as pb;
@@ -8,7 +8,7 @@ use pb::watch_request::RequestUnion;
 
 use super::*;
 
-/// Longest wait for the next answer of a watch.
+/// Longest wait for the next response of a watch.
 const ANSWER_LIMIT: Duration = Duration::from_secs(20);
 /// Puts that are on their way at once, so that many are synced together.
 const PUTS_AT_ONCE: usize = 64;
@@ -24,7 +24,7 @@ async fn put_all(client: &Client, keys: impl IntoIterator<Item = String>, value_
         .await;
 }
 
-/// Events of each answer, to a watcher of a prefix from a revision on, until there were `expected`.
+/// Events of each response, to a watcher of a prefix from a revision on, until there were `expected`.
 async fn events_of_answers(
     client: &Client,
     prefix: &str,
@@ -86,7 +86,8 @@ async fn answers_with_the_past_hold_as_much_as_those_of_etcd() {
     .await;
 }
 
-/// gRPC's clients refuse an answer of more than 4 MiB by default; etcd's own library raises the limit.
+/// gRPC's clients refuse a response of more than 4 MiB by default; etcd's own library raises the
+/// limit.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn answers_with_the_past_stay_below_the_default_limit_of_clients() {
     metastore_tests::within(TEST_LIMIT, async {

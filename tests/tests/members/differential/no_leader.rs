@@ -1,4 +1,4 @@
-//! Answers of a member that has lost the other ones.
+//! Responses of a member that has lost the other ones.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +33,7 @@ fn watch_requests() -> impl futures::Stream<Item = pb::WatchRequest> + Send + 's
     futures::stream::iter([create]).chain(futures::stream::pending())
 }
 
-/// A cluster of three of which one member is left that knows that it has no leader.
+/// A cluster of three of which one member is left that has noticed that it has no leader.
 async fn left_alone(program: Program) -> Cluster {
     let mut cluster = Cluster::start(program, 3).await;
     cluster.leader().await;
@@ -284,7 +284,7 @@ async fn ask_everything(client: &Client) -> BTreeMap<&'static str, String> {
     join_all(asked).await.into_iter().collect()
 }
 
-/// A request of a client that does without an answer of a member without a leader.
+/// A request of a client that requires a leader.
 fn demanding<T>(message: T) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
     let yes = "true".parse().unwrap();
@@ -317,7 +317,7 @@ async fn ask_gateway(address: &str) -> Vec<String> {
     .map(|(path, body)| async move {
         let answer = HttpRequest::new("POST", path).body(body).send(address).await;
         let text = answer.text();
-        // Fields of JSON come in any order; a stream without answers has none.
+        // Fields of JSON come in any order; a stream without responses has none.
         let body = serde_json::from_str(&text).unwrap_or(serde_json::Value::String(text));
         format!("{path}: {} {body}", answer.status)
     });

@@ -73,7 +73,7 @@ async fn ask(client: &Client, mut request: pb::TxnRequest) -> Result<(), Status>
     }
 }
 
-/// The most bytes that pass; every other answer than `request is too large` passes.
+/// The most bytes that pass; every response other than `request is too large` passes.
 async fn largest(client: &Client, form: Ask) -> usize {
     let (mut passes, mut fails) = (BYTES_MAX - 200, BYTES_MAX);
     while fails - passes > 1 {

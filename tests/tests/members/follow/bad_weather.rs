@@ -74,7 +74,7 @@ async fn a_copy_that_lacks_compacted_revisions_sends_no_write_to_etcd() {
     .await;
 }
 
-/// The copy of a data folder, as a restored backup: same cluster, older data.
+/// The copy of a data directory, as a restored backup: same cluster, older data.
 fn copy_folder(from: &Path, to: &Path) {
     let copied = Command::new("cp").arg("-a").args([from, to]).status();
     assert!(copied.unwrap().success());
@@ -197,7 +197,7 @@ async fn no_write_fails_while_a_machine_of_etcd_is_lost_or_slow() {
             slow += u32::from(put.elapsed() > Duration::from_secs(1));
         }
         assert!(slow <= 2, "{slow} writes were slow");
-        // It stands still for longer than an endpoint is given to begin with an answer.
+        // It stands still for longer than an endpoint is given to begin with a response.
         source.pause();
         let put = tokio::spawn(async move { client.put("slow", "value").await });
         tokio::time::sleep(Duration::from_secs(5)).await;

@@ -6,7 +6,8 @@ use metastore_tests::{Member, MemberBuilder, Program};
 use super::json::{Store, post};
 use super::*;
 
-/// Root, alice who reads `r`..`s` and writes `w`..`x` and both on `b`..`c`, and bob who may nothing.
+/// Root, alice who reads `r`..`s` and writes `w`..`x` and both on `b`..`c`, and bob who has no
+/// permission.
 const USERS: &[(&str, &str)] = &[
     ("auth/user/add", r#"{"name":"root","password":"rootpw"}"#),
     ("auth/user/grant", r#"{"user":"root","role":"root"}"#),
@@ -180,7 +181,7 @@ async fn tokens_count_in_the_gateway_as_in_etcd() {
     .await;
 }
 
-/// The plain HTTP API has no counterpart in etcd: what it must answer stands here.
+/// The plain HTTP API has no counterpart in etcd: what it must return stands here.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tokens_count_in_the_plain_http_api() {
     within(async {

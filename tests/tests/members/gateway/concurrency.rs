@@ -21,7 +21,7 @@ use super::*;
 /// Longest wait for what takes milliseconds.
 const SOON: Duration = Duration::from_secs(20);
 
-/// One store, and what it said.
+/// One store, and its responses.
 #[derive(Clone)]
 struct Session {
     client: Client,

@@ -43,7 +43,7 @@ const NOT_YET: [&str; 2] = ["is not implemented by MetaStore yet", "unknown serv
 const ABOUT_JSON: [&str; 4] =
     ["proto:", "invalid character ", "unexpected EOF", "malformed JSON: "];
 
-/// Replaces what an error says about JSON that cannot be read: each library has words of its own.
+/// Replaces the text of an error about JSON that cannot be read: each library has words of its own.
 fn without_words_about_json(text: String) -> String {
     let begin = ABOUT_JSON.iter().filter_map(|words| text.find(words)).min();
     match begin.zip(text.rfind("\"}")) {
@@ -102,7 +102,7 @@ pub fn shown(answer: &HttpAnswer, address: &str) -> String {
     format!("{shown}\n{}", normal(&shown_text(answer), address))
 }
 
-/// The text of an answer. The page for host names that are not allowed has words of our own.
+/// The text of a response. The page for host names that are not allowed has words of our own.
 pub fn shown_text(answer: &HttpAnswer) -> String {
     match answer.status {
         421 => "(the page for unknown hosts)".to_owned(),
@@ -121,7 +121,7 @@ impl Store {
         Self { address: member.address(), peer_url: member.builder().peer_url() }
     }
 
-    /// Status and first line of an answer that does not end.
+    /// Status and first line of a response that does not end.
     pub async fn ask_first_line(&self, request: &HttpRequest) -> String {
         let mut stream = request.open(&self.address).await;
         let line = stream.line().await.unwrap_or_default();
@@ -371,7 +371,7 @@ async fn methods_headers_and_old_paths_answer_as_etcd() {
     .await;
 }
 
-/// A stream, and what it said.
+/// A stream, and its responses.
 async fn stream_lines(
     member: &Member,
     request: HttpRequest,
@@ -418,7 +418,7 @@ async fn stream_transcript(member: &Member) -> Vec<String> {
     let campaign = r#"{"name":"c2VhdA==","lease":"255","value":"PDE+"}"#;
     post("/v3/election/campaign", campaign).send(&member.address()).await;
     said.extend(stream_lines(member, post("/v3/election/observe", seat), 1, async || {}).await);
-    // A stream that fails before its first answer.
+    // A stream that fails before its first response.
     let no_token = post("/v3/election/observe", "{\"name\":1}");
     said.extend(stream_lines(member, no_token, 1, async || {}).await);
     said
@@ -434,7 +434,7 @@ async fn streams_answer_as_etcd() {
     .await;
 }
 
-/// A stream of requests whose body is no JSON: etcd says nothing at all, ever.
+/// A stream of requests whose body is no JSON: etcd sends nothing at all, ever.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_that_cannot_be_read_is_refused() {
     within(async {
@@ -628,7 +628,7 @@ async fn a_snapshot_comes_in_lines_that_end_with_its_digest() {
     .await;
 }
 
-/// Behind an answer that comes first the stream has to be reset, and curl 7.88 then loses the answer.
+/// Behind a response that comes first the stream has to be reset, and curl 7.88 then loses the response.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_error_over_http2_waits_for_the_body_of_its_request() {
     within(async {

@@ -1,4 +1,4 @@
-//! Other spellings of a path: etcd redirects to the clean one, MetaStore answers at once.
+//! Other spellings of a path: etcd redirects to the clean one, MetaStore responds at once.
 
 use metastore_tests::raw_http::HttpRequest;
 
@@ -32,7 +32,7 @@ const PATHS: &[&str] = &[
     "/a/./%C3%A4",
 ];
 
-/// The answer of a client that follows redirects.
+/// The response of a client that follows redirects.
 async fn answer_after_redirects(member: &Member, path: &str) -> String {
     let address = member.address();
     let mut path = path.to_owned();

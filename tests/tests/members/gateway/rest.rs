@@ -1,4 +1,4 @@
-//! The plain HTTP API. etcd has none, so the answers are checked by themselves.
+//! The plain HTTP API. etcd has none, so the responses are checked by themselves.
 
 use std::process::Command;
 

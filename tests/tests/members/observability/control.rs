@@ -381,7 +381,7 @@ impl Control {
         format!("{shown}exit code {code}\n")
     }
 
-    /// An encoded answer: the revision of its header, and the other bytes with the ids and the address of
+    /// An encoded response: the revision of its header, and the other bytes with the ids and the address of
     /// the store replaced. Any other output stays text.
     fn message(&self, line: &str, bytes: &[u8], folder: &str) -> String {
         let header = match bytes {
@@ -391,7 +391,7 @@ impl Control {
             _ => None,
         };
         let Some(header) = header.filter(|header| header.member_id == self.member) else {
-            // All that etcdctl encodes of some answers about leases.
+            // All that etcdctl encodes of some responses about leases.
             return match pb::ResponseHeader::decode(bytes) {
                 Ok(header) if header.member_id == self.member => {
                     format!("the header of revision {}\n", header.revision)
@@ -516,7 +516,7 @@ fn wait(mut child: std::process::Child) -> std::process::Output {
 #[ignore = "needs programs of others"]
 async fn metastorectl_shows_what_etcdctl_shows() {
     // Commands that etcdctl ends by a panic of its own or by texts of Go's parser are not compared;
-    // these say something of the program itself.
+    // these describe the program itself.
     let own = BTreeMap::from([("version", "a third line"), ("unknown-command", "a hint")]);
     let members = [Member::start(Program::Etcd).await, Member::start(Program::Etcd).await];
     let mut wanted = Control::new(tool("etcdctl"), &members[0]).await;

@@ -173,7 +173,7 @@ async fn leases_watches_and_the_rest(client: &Client, endpoint: &str) {
 }
 
 /// Watches until this many events came, and goes away with its connection: a call whose requests go on
-/// is not cancelled when only its answers are dropped.
+/// is not cancelled when only its responses are dropped.
 async fn watch_and_leave(endpoint: &str, create: pb::WatchCreateRequest, events_wanted: usize) {
     let endpoint = endpoint.to_owned();
     let watching = async move {

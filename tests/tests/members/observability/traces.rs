@@ -132,7 +132,7 @@ impl Received {
     }
 }
 
-/// A collector: takes every unary gRPC call and answers with an empty message.
+/// A collector: takes every unary gRPC call and responds with an empty message.
 async fn collector() -> (String, Received) {
     let received = Received::default();
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();

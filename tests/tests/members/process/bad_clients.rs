@@ -50,7 +50,7 @@ fn hello() -> Vec<u8> {
     [PREFACE, &frame(4, 0, 0, &[])].concat()
 }
 
-/// Writes until the server closes the connection or all is written; what the server said.
+/// Writes until the server closes the connection or all is written; what the server sent.
 fn attack(member: &Member, pieces: impl Iterator<Item = Vec<u8>>) -> Vec<u8> {
     let mut stream = connect(member);
     stream.set_write_timeout(Some(Duration::from_secs(5))).unwrap();
@@ -87,7 +87,7 @@ async fn floods_of_frames_harm_nobody_else() {
             .chain((0..20_000).map(|_| frame(9, 0, 1, &header("x-more", &"y".repeat(100)))));
         let empty_continuations =
             std::iter::once(range_headers(1, 0)).chain((0..100_000).map(|_| frame(9, 0, 1, &[])));
-        // CVE-2019-9512, 9515: questions that have to be answered.
+        // CVE-2019-9512, 9515: frames that require a response.
         let pings = (0..100_000).map(|_| frame(6, 0, 0, &[7; 8]));
         let settings = (0..100_000).map(|_| frame(4, 0, 0, &[]));
         // CVE-2019-9518: frames with nothing in them.
@@ -167,7 +167,7 @@ async fn endless_heads_of_http1_end_with_an_error() {
         for (name, bomb) in bombs {
             let answer = attack(&member, bomb);
             let answer = String::from_utf8_lossy(&answer);
-            // A client that goes on writing may see a reset before the answer.
+            // A client that goes on writing may see a reset before the response.
             assert!(answer.is_empty() || answer.starts_with("HTTP/1.1 4"), "{name}: {answer}");
             assert_serves(&client, name).await;
         }
@@ -180,7 +180,7 @@ async fn endless_heads_of_http1_end_with_an_error() {
     .await;
 }
 
-/// Slow loris: hundreds of requests that come letter by letter, and answers that are never read.
+/// Slow loris: hundreds of requests that come letter by letter, and responses that are never read.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_clients_harm_nobody_else() {
     within(async {
@@ -216,7 +216,7 @@ async fn slow_clients_harm_nobody_else() {
     .await;
 }
 
-/// Answers that are not read stay in the server's memory: their clients are bounded when that is asked
+/// Responses that are not read stay in the server's memory: their clients are bounded when that is asked
 /// for, and other clients are served in any case.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lists_that_nobody_reads_have_their_limit() {

@@ -13,7 +13,7 @@ use prost::Message as _;
 use super::within;
 
 pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-/// Longest wait for an answer on a raw connection.
+/// Longest wait for a response on a raw connection.
 const READ_LIMIT: Duration = Duration::from_secs(5);
 /// Idle connections of a large Kubernetes cluster, with room.
 const IDLE_CONNECTIONS: u64 = 10_000;
@@ -162,7 +162,7 @@ fn connect_http2(member: &Member) -> TcpStream {
     stream
 }
 
-/// Sends one Range with this encoded `:authority`; returns the answer's message.
+/// Sends one Range with this encoded `:authority`; returns the response's message.
 fn range_with_authority(
     stream: &mut TcpStream,
     number: u32,
@@ -263,7 +263,7 @@ async fn ten_thousand_idle_connections_harm_nobody() {
         let mut idle = Vec::new();
         for number in 0..count {
             let mut stream = connect(&member);
-            // One in ten says nothing at all.
+            // One in ten sends nothing at all.
             if number % 10 != 0 {
                 stream.write_all(&hello).unwrap();
             }

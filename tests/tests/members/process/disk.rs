@@ -1,4 +1,4 @@
-//! Data folders that are used twice, foreign, damaged, read-only or full.
+//! Data directories that are used twice, foreign, damaged, read-only or full.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -52,7 +52,7 @@ fn modes_for_others(folder: &Path) -> Vec<(PathBuf, u32)> {
         .collect()
 }
 
-/// A log outside of the data folder holds what clients write, and the beginnings of their tokens.
+/// A log outside of the data directory holds what clients write, and the beginnings of their tokens.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_log_is_for_its_owner_alone() {
     within(async {
@@ -76,7 +76,7 @@ async fn a_data_folder_of_another_cluster_does_not_mix() {
         stranger.client().put("foreign", "1").await.unwrap();
         stranger.terminate().await;
 
-        // Three members are configured; the first one's folder belongs to the stranger.
+        // Three members are configured; the first one's data directory belongs to another cluster.
         let first = MemberBuilder::new(subject()).name("m0").data_folder(stranger.data_folder());
         let second = MemberBuilder::new(subject()).name("m1");
         let third = MemberBuilder::new(subject()).name("m2");

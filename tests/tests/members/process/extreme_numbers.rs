@@ -57,7 +57,7 @@ impl Extreme {
     }
 }
 
-/// Each start has all of them at once, which says as much as one start for each and takes seconds.
+/// Each start has all of them at once, which proves as much as one start for each and takes seconds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs programs of others"]
 async fn numbers_with_which_etcd_runs_are_taken() {

@@ -116,7 +116,7 @@ async fn a_cluster_in_memory_grows_to_five_while_new_members_lead() {
     within(a_cluster_grows_to_five("memory")).await;
 }
 
-/// Operators that replace members add one, wait until it answers, and give it the leadership.
+/// Operators that replace members add one, wait until it responds, and give it the leadership.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs programs of others"]
 async fn a_new_member_that_answers_can_lead_at_once() {

@@ -259,10 +259,10 @@ async fn open(client: &Client, create: pb::WatchCreateRequest) -> Answers {
     answers
 }
 
-/// The answers of a stream of watches.
+/// The responses of a stream of watches.
 struct Answers {
     answers: Streaming<pb::WatchResponse>,
-    /// The stream ends with this: the library would go on with one whose answers were dropped.
+    /// The stream ends with this: the library would go on with one whose responses were dropped.
     requests: mpsc::UnboundedSender<pb::WatchRequest>,
 }
 
@@ -401,7 +401,7 @@ async fn many_watches_share_one_and_outlive_their_member() {
     .await;
 }
 
-/// The relevant fields of an answer on a watch's stream.
+/// The relevant fields of a response on a watch's stream.
 fn outline(answer: &pb::WatchResponse) -> (i64, bool, bool, i64, String, Vec<String>) {
     let events = answer.events.iter().map(|event| {
         let previous = event.prev_kv.is_some();
@@ -482,7 +482,8 @@ async fn watches_are_answered_as_by_etcds_proxy() {
             // Etcd's proxy leaves the reason out.
             assert!(last.canceled && last.compact_revision == 4, "{last:?}");
 
-            // Etcd's proxy does not wait for a watch before it ends it, so each request follows an answer.
+            // Etcd's proxy does not wait for a watch before it ends it, so each request follows a
+            // response.
             let mut canceled = send(&client, vec![create(watch("c"))]).await;
             answers.push(outline(&next(&mut canceled).await));
             for request in [
@@ -626,7 +627,7 @@ async fn clients_are_who_their_tokens_say() {
             ..Default::default()
         };
         let mut kv = client.kv.clone();
-        // Other users do not get answers to root's reads.
+        // Other users do not get responses to root's reads.
         kv.range(with_token(range("v"), &root)).await.unwrap();
         kv.range(with_token(range("u"), &user)).await.unwrap();
         let denied = kv.range(with_token(range("v"), &user)).await.unwrap_err();
@@ -658,7 +659,7 @@ async fn clients_are_who_their_tokens_say() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_service_is_behind_the_proxy() {
     if subject() == Program::Etcd {
-        // Its proxy refuses some calls, and says -1 of a lease that has ended.
+        // Its proxy refuses some calls, and returns -1 for a lease that has ended.
         return;
     }
     within(async {
@@ -742,7 +743,7 @@ async fn a_member_may_be_lost() {
         let mut watch = open(&client, create).await;
         for lost in 0..3 {
             cluster.members[lost].kill();
-            // Another member leads now: reads and writes find a member that answers.
+            // Another member leads now: reads and writes find a member that responds.
             let written = eventually("the others go on", LIMIT, || async {
                 client.put("a", "2").await.map_err(|error| error.to_string())
             })

@@ -34,8 +34,8 @@ async fn renew(client: &Client, id: i64) -> Result<i64, Status> {
     }
 }
 
-/// Keeps a lease alive as clientv3 does. Ends when a client gives its lease up, with the reason: a response says
-/// that the lease has ended, or there was no response for as long as the lease lives.
+/// Keeps a lease alive as clientv3 does. Ends when a client gives its lease up, with the reason: a response
+/// reports that the lease has ended, or there was no response for as long as the lease lives.
 async fn keep_alive(client: Client, id: i64, ttl: i64) -> String {
     let time = Duration::from_secs(ttl.unsigned_abs());
     let mut renewed = Instant::now();
@@ -140,7 +140,7 @@ async fn a_lock_that_is_held_through_a_follower_survives_its_leaders() {
     .await;
 }
 
-/// A new leader does not know at once how long leases have; clients take "no such lease" for an answer.
+/// A new leader does not know at once how long leases have; clients take "no such lease" for a response.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn time_to_live_is_never_that_of_no_lease_after_an_election() {
     within(async {
@@ -166,7 +166,7 @@ async fn time_to_live_is_never_that_of_no_lease_after_an_election() {
                             assert_eq!(answer.keys.len(), usize::from(keys));
                             answers += 1;
                         }
-                        // etcd's answer when the leadership moves while it looks.
+                        // etcd's response when the leadership moves while it looks.
                         Err(status) => assert_eq!(status.message(), "etcdserver: leader changed"),
                     }
                 }

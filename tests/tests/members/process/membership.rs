@@ -153,7 +153,7 @@ async fn member_and_cluster_ids_are_etcds() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_does_not_know_yet_who_it_is_lets_nobody_wait() {
     within(async {
-        // This peer listens and never says anything, so the member goes on asking it.
+        // This peer listens and never sends anything, so the member goes on asking it.
         let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let silent_url = format!("http://{}", silent.local_addr().unwrap());
         let builder = MemberBuilder::new(Program::MetaStore);
@@ -212,7 +212,7 @@ async fn fake_peer(joining_url: String, version: &'static str, downgrade: &'stat
     own
 }
 
-/// Beside etcd: a member does not join a cluster of a version that it does not know.
+/// Beside etcd: a member does not join a cluster of a version that it does not support.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs programs of others"]
 async fn a_cluster_of_another_version_is_not_joined() {
@@ -239,7 +239,7 @@ async fn a_cluster_of_another_version_is_not_joined() {
                 );
             }
         }
-        // One that it knows passes this check: it goes on to be a member.
+        // One that it supports passes this check: it goes on to be a member.
         let builder = MemberBuilder::new(subject()).name("joining");
         let url = builder.peer_url();
         let peer = fake_peer(url.clone(), "3.7.0", "false").await;
@@ -496,7 +496,7 @@ async fn a_cluster_grows_by_a_member_each_five_seconds() {
     .await;
 }
 
-/// The leader adds and removes a member, and the follower that asked it for that does not get the answer.
+/// The leader adds and removes a member, and the follower that asked it for that does not get the response.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_of_members_succeeds_although_its_answer_is_lost() {
     within(async {

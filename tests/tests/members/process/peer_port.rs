@@ -17,7 +17,7 @@ use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit, setrlimit};
 
 use super::within;
 
-/// Longest wait for an answer.
+/// Longest wait for a response.
 const ANSWER_LIMIT: Duration = Duration::from_secs(10);
 /// Members give up a connection after a second.
 const GREETED_WITHIN: Duration = Duration::from_secs(1);

@@ -1,4 +1,4 @@
-//! Small answers beside large ones on one connection.
+//! Small responses beside large ones on one connection.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -28,7 +28,7 @@ async fn watch(
     (requests, watch)
 }
 
-/// A client that reads the root of its watched keys gets progress that is as new as the answer.
+/// A client that reads the root of its watched keys gets progress that is as new as the response.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_read_above_a_watch_is_followed_by_progress() {
     within(async {

@@ -1,7 +1,8 @@
 //! Clusters of etcd 3.4, 3.5 and 3.6, in the states that people have, go on as ours.
 //!
 //! `tests/tools/make-etcd-directories.sh` has made their directories with the real programs, and killed
-//! them. `answers/` beside the directories is what the same etcd said when it started on them once more.
+//! them. `answers/` beside the directories is what the same etcd returned when it started on them once
+//! more.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -208,7 +209,8 @@ async fn members_that_were_killed_before_their_first_entry_start_as_new() {
         std::fs::remove_dir_all(packed.folder.path("m0/member/wal")).unwrap();
         let log = packed.folder.path("m1/member/wal/0000000000000000-0000000000000000.wal");
         let mut bytes = std::fs::read(&log).unwrap();
-        // Three records say whose log it is. Each begins with its length; the last byte is for padding.
+        // Three records state whose log it is. Each begins with its length; the last byte is for
+        // padding.
         let mut end = 0;
         for _ in 0..3 {
             let length = u64::from_le_bytes(bytes[end..end + 8].try_into().unwrap());

@@ -20,7 +20,7 @@ impl Control<'_> {
         all.extend(user.as_deref());
         all.extend(arguments);
         let output = try_run(&tool("etcdctl"), &all);
-        // The log lines of etcdctl have times; its answers do not.
+        // The log lines of etcdctl have times; its responses do not.
         let errors: Vec<&str> =
             output.stderr.lines().filter(|line| line.starts_with("Error: ")).collect();
         format!("{}{}", output.stdout, errors.join("\n"))

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// One HTTP/1.1 request over TLS: status, and the body of the answer.
+/// One HTTP/1.1 request over TLS: status, and the body of the response.
 async fn ask(
     address: &str,
     path: &str,
@@ -43,7 +43,7 @@ async fn ask(
 
 /// Removes legitimate differences between two stores.
 fn normal(answer: &str) -> String {
-    // Go's library puts spaces where it likes.
+    // Go's library puts spaces at random.
     let mut answer = answer.replace(", \"", ",\"");
     for field in ["cluster_id", "member_id", "raft_term"] {
         let name = format!("\"{field}\":\"");
@@ -208,7 +208,7 @@ async fn the_gateway_refuses_certificates_that_name_a_user_as_etcd() {
     assert!(seen[1].contains("\"kvs\":[{\"key\":\"cg==\""), "{}", seen[1]);
 }
 
-/// The plain HTTP API knows whom a certificate names.
+/// The plain HTTP API takes the user from a certificate.
 #[tokio::test]
 #[ignore = "needs programs of others"]
 async fn the_plain_http_api_is_used_as_whom_the_certificate_names() {

@@ -91,7 +91,7 @@ const NAME_SERVER: &str = "127.0.0.77:53";
 /// Hosts and ports of each service.
 type Services = BTreeMap<String, Vec<(String, u16)>>;
 
-/// Answers SRV for services and A (127.0.0.1) for their targets.
+/// Serves SRV for services and A (127.0.0.1) for their targets.
 fn serve_names(socket: &std::net::UdpSocket, services: &Services) {
     let mut query = [0; 512];
     while let Ok((length, client)) = socket.recv_from(&mut query) {

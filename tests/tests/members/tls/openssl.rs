@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use super::peers::{assert_replicates, start_three};
 use super::{assert_ok, etcdctl, logged, texts};
 
-/// Functions for the commands below. All certificates have the key `key.pem` unless they say otherwise.
+/// Functions for the commands below. All certificates have the key `key.pem` unless they name another.
 const FUNCTIONS: &str = r#"
 set -euo pipefail
 exec 2>errors
@@ -140,7 +140,7 @@ fn authorities() -> TempDir {
     folder
 }
 
-/// Whether a member answers a client with this certificate, over this version of TLS.
+/// Whether a member responds to a client with this certificate, over this version of TLS.
 fn is_served(folder: &Path, name: &str, address: &str, version: &str) -> bool {
     let own_key = folder.join(format!("{name}-key.pem"));
     let key = match own_key.exists() {

@@ -249,8 +249,8 @@ async fn a_member_whose_certificate_has_the_wrong_name_says_so() {
     logged(&members[1], &["\"level\":\"warn\"", "remote error: tls: bad certificate"]).await;
 }
 
-/// One member after the other takes both, then calls by TLS, then takes nothing else. The cluster answers at each moment, and
-/// a client's certificate of the same authority opens nothing.
+/// One member after the other takes both, then calls by TLS, then takes nothing else. The cluster responds at each moment,
+/// and a client's certificate of the same authority opens nothing.
 #[tokio::test]
 async fn members_in_use_change_from_plain_text_to_tls() {
     let certificates = Certificates::new();

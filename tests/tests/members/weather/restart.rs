@@ -13,8 +13,8 @@ use tonic::{Code, Status};
 
 use super::{RETRY_PAUSE, milliseconds, options, say, within};
 
-/// Whether a member surely did not take a request: there was no connection for it, or one on which the member had said that it
-/// takes no more.
+/// Whether a member surely did not take a request: there was no connection for it, or one on which the member had announced
+/// that it takes no more.
 fn was_refused(status: &Status) -> bool {
     let text = format!("{status:?}");
     let reasons = ["ConnectError", "GoAway(b\"\", NO_ERROR, Remote)"];

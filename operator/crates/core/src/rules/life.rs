@@ -10,7 +10,7 @@ use crate::questions::{is_losing_volume, leader_last};
 use crate::rules::rollout::HEALTHY_AFTER;
 use crate::step::{Context, Part, Step, UNREACHABLE_TEXT};
 
-/// Deletes the data of a deleted object, where the policy says so. Only this needs a finalizer: one without need keeps
+/// Deletes the data of a deleted object, where the policy requires it. Only this needs a finalizer: one without need keeps
 /// namespaces from going away.
 pub(crate) fn delete(context: &Context<'_>) -> Option<Step> {
     let seen = context.seen;

@@ -113,7 +113,7 @@ fn await_first_start(
 
 /// Deletes StatefulSets that belong to no member, and removes members without a StatefulSet.
 ///
-/// The list is a linearizable answer that is later than the look at the StatefulSets, so what it does not name is no
+/// The list comes from a linearizable read that is later than the look at the StatefulSets, so what it does not name is no
 /// member.
 pub(crate) fn delete_leftovers(context: &Context<'_>) -> Option<Step> {
     let seen = context.seen;
@@ -172,7 +172,7 @@ pub(crate) fn promote_learner(context: &Context<'_>) -> Option<Step> {
                 let action = Action::Promote { id: learner.id, name };
                 Step::act(action, "the learner becomes a voter as soon as it has caught up")
             }
-            // A voter that is down must not wait for a learner that may never answer.
+            // A voter that is down must not wait for a learner that may never respond.
             None if context.class == Class::Degraded => return None,
             None => {
                 let why = with_cause(context, "the learner does not answer", member);
@@ -186,7 +186,7 @@ pub(crate) fn promote_learner(context: &Context<'_>) -> Option<Step> {
 /// Removes a voter that does not come back; `add_voter` then adds a new one.
 ///
 /// Adding first would be refused: the servers count the new member as one more that is down. Never when the healthy ones
-/// would not be a quorum of the rest, and not more often than `maxPerHour` says.
+/// would not be a quorum of the rest, and not more often than `maxPerHour` allows.
 pub(crate) fn replace_failed_voter(context: &Context<'_>) -> Option<Step> {
     let seen = context.seen;
     let policy = &context.spec.recovery.member_replacement;
@@ -292,7 +292,7 @@ pub(crate) fn end_replacement(context: &Context<'_>) -> Option<Step> {
 }
 
 /// Corrects the address of a member. It is an old one when the object of the cluster was deleted and made anew with
-/// another `clusterDomain`, and the volumes stayed. Members that restart connect to what the list says.
+/// another `clusterDomain`, and the volumes stayed. Members that restart connect to the addresses in the list.
 pub(crate) fn update_peer_url(context: &Context<'_>) -> Option<Step> {
     let seen = context.seen;
     if context.class != Class::Healthy {

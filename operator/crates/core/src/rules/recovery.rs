@@ -61,7 +61,7 @@ fn forget_members(seen: &Observation, survivor: Option<&str>) -> Option<Step> {
     if let Some(other) = others(seen, survivor).find(|m| !m.is_deleting) {
         let action = Action::DeleteMember {
             name: other.name.clone(),
-            // Their data may be all that is left, whatever the policy says about replaced members.
+            // Their data may be all that is left, regardless of the policy for replaced members.
             deletes_claim: false,
         };
         let why = format!("{} is put aside; its volume stays", other.name);
@@ -216,7 +216,7 @@ fn why_rejected(context: &Context<'_>, wanted: &RecoverQuorumTask) -> Option<Str
     Some(format!("{better} has received more than {name}: it must be the survivor"))
 }
 
-/// The member with the most committed entries, if the survivor has fewer or does not answer: to continue without
+/// The member with the most committed entries, if the survivor has fewer or does not respond: to continue without
 /// it would throw data away. A learner may lack what it has not copied yet.
 fn better_survivor<'a>(seen: &'a Observation, survivor: &MemberObservation) -> Option<&'a str> {
     let length = |member: &MemberObservation| {

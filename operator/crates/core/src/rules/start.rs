@@ -219,7 +219,7 @@ pub(crate) fn forbid_second_join(context: &Context<'_>) -> Option<Step> {
 
 /// The id of a member that has started once. `None`: as far as is known, it has not.
 ///
-/// The list names it, also when it will never answer again because its volume is gone. Its own answer is enough while
+/// The list names it, also when it will never respond again because its volume is gone. Its own response is enough while
 /// there is no quorum to ask for the list.
 fn started_id(seen: &Observation, member: &MemberObservation) -> Option<u64> {
     let answered = member.probe.answer().map(|answer| answer.member_id);

@@ -19,8 +19,8 @@ const RECLAIM_RETRY_INTERVAL: Duration = Duration::from_secs(600);
 /// Volumes grow by themselves in whole mebibytes.
 const GROWTH_UNIT_BYTES: u64 = 1 << 20;
 
-/// Reclaims space while an alarm says that the store is full: compacts it, defragments member by member, and clears the
-/// alarm as soon as there is room. Else the volumes grow. Only a defragmentation waits until all members serve.
+/// Reclaims space while an alarm reports that the store is full: compacts it, defragments member by member, and clears
+/// the alarm as soon as there is room. Else the volumes grow. Only a defragmentation waits until all members serve.
 pub(crate) fn free_full_store(context: &Context<'_>) -> Option<Step> {
     let seen = context.seen;
     if seen.follows() {

@@ -16,7 +16,7 @@ use crate::step::{Context, Step};
 /// Time in which a restarting member serves again.
 const BROKEN_AFTER: Duration = Duration::from_secs(60);
 
-/// Switches authentication on or off, as the spec says.
+/// Switches authentication on or off, as the spec requires.
 pub(crate) fn switch_authentication(context: &Context<'_>) -> Option<Step> {
     if context.class != Class::Healthy || context.seen.follows() {
         return None;

@@ -11,7 +11,7 @@ use serde_json::json;
 pub(super) const PREFIX: &str = "/debug/";
 const VARIABLES_PATH: &str = "/debug/vars";
 
-/// Answers a request below [`PREFIX`].
+/// Handles a request below [`PREFIX`].
 pub(super) async fn answer<B>(member: &Member, request: &Request<B>, enable_pprof: bool) -> Answer {
     let path = request.uri().path();
     if path == VARIABLES_PATH {

@@ -1,4 +1,4 @@
-//! `/health`, `/livez` and `/readyz`, as etcd's `etcdhttp` answers them.
+//! `/health`, `/livez` and `/readyz`, as etcd's `etcdhttp` handles them.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -80,7 +80,7 @@ fn parameters<B>(request: &Request<B>, name: &str) -> BTreeSet<String> {
         .collect()
 }
 
-/// Answers a request about health; nothing for another path.
+/// Handles a request about health; nothing for another path.
 pub async fn answer<B>(member: &Member, request: &Request<B>) -> Option<Answer> {
     let path = request.uri().path();
     let checks = match path {
@@ -108,7 +108,7 @@ pub async fn answer<B>(member: &Member, request: &Request<B>) -> Option<Answer> 
     Some(run_checks(member, request, checks, &excluded).await)
 }
 
-/// Says which checks cannot be excluded because there are none of these names.
+/// Reports which checks cannot be excluded because there are none of these names.
 fn warn_of_strangers(checks: &[Check], excluded: &BTreeSet<String>) {
     let strangers: Vec<_> = excluded
         .iter()

@@ -9,7 +9,7 @@ use metastore_member::Member;
 use metastore_store::EngineError;
 use metastore_telemetry::metrics::{self, Families, METRICS, runtimes};
 
-/// Answers a scrape. Puts the text together on the blocking pool: the engine is asked for its size,
+/// Handles a scrape. Puts the text together on the blocking pool: the engine is asked for its size,
 /// and there may be many streams to look at.
 pub(super) async fn answer(member: Arc<Member>) -> Answer {
     let in_flight = InFlight::start();
@@ -55,7 +55,7 @@ async fn scrape(member: Arc<Member>) -> Answer {
 /// Everything, in the text format.
 ///
 /// # Errors
-/// The engine does not say how large it is: the member is about to end.
+/// The engine does not report its size: the member is about to end.
 fn render(member: &Member) -> Result<Vec<u8>, EngineError> {
     let mut families = Families::default();
     metastore_member::metrics::collect(member, &mut families)?;

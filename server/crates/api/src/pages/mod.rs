@@ -1,7 +1,7 @@
 //! Pages of plain HTTP about a member.
 //!
-//! `health` answers `/health`, `/livez` and `/readyz`, `metrics` `/metrics`, and `debug` `/debug/vars` and
-//! `/debug/pprof/`. `recent` answers `/recent.json`, `/folders.json`, `/names.json` and `/deletion.json`. `/version` and, among
+//! `health` handles `/health`, `/livez` and `/readyz`, `metrics` `/metrics`, and `debug` `/debug/vars` and
+//! `/debug/pprof/`. `recent` handles `/recent.json`, `/folders.json`, `/names.json` and `/deletion.json`. `/version` and, among
 //! members, `/members` and `/downgrade/enabled` are here.
 
 mod debug;
@@ -23,9 +23,9 @@ pub const VERSION_PATH: &str = "/version";
 pub const DOWNGRADE_ENABLED_PATH: &str = "/downgrade/enabled";
 /// Where a peer port lists the members.
 pub const MEMBERS_PATH: &str = "/members";
-/// Header that names the cluster on peer answers.
+/// Header that names the cluster on peer responses.
 pub const CLUSTER_ID_HEADER: &str = "x-etcd-cluster-id";
-/// Header that names the version on peer answers.
+/// Header that names the version on peer responses.
 const SERVER_VERSION_HEADER: &str = "x-server-version";
 
 /// One member as `/members` of the peer port shows it; etcd's own form.
@@ -60,7 +60,7 @@ impl Pages {
         Self { member, enable_pprof }
     }
 
-    /// Answers a request on a client port.
+    /// Handles a request on a client port.
     pub async fn answer_client<B>(&self, request: &Request<B>) -> Answer {
         match request.uri().path() {
             VERSION_PATH if request.method() != Method::GET => method_not_allowed("GET"),
@@ -75,7 +75,7 @@ impl Pages {
         }
     }
 
-    /// Answers a request on a port of `--listen-metrics-urls`: health and metrics.
+    /// Handles a request on a port of `--listen-metrics-urls`: health and metrics.
     pub async fn answer_metrics<B>(&self, request: &Request<B>) -> Answer {
         if request.uri().path() == "/metrics" {
             return metrics::answer(Arc::clone(&self.member)).await;
@@ -86,7 +86,7 @@ impl Pages {
         }
     }
 
-    /// Answers a request on a peer port.
+    /// Handles a request on a peer port.
     pub fn answer_peer<B>(&self, request: &Request<B>) -> Answer {
         let mut answer = match request.uri().path() {
             VERSION_PATH | DOWNGRADE_ENABLED_PATH | MEMBERS_PATH
@@ -121,7 +121,7 @@ impl Pages {
         text(StatusCode::OK, "application/json", body)
     }
 
-    /// Answers from this member's own state. etcd asks for a quorum first, so a second member that joins
+    /// Responds from this member's own state. etcd asks for a quorum first, so a second member that joins
     /// waits for a timeout: there is no quorum without it.
     fn downgrade_enabled(&self) -> Answer {
         let directory = self.member.directory.current();

@@ -19,14 +19,14 @@ const RECENT_PATH: &str = "/recent.json";
 const FOLDERS_PATH: &str = "/folders.json";
 const NAMES_PATH: &str = "/names.json";
 const DELETION_PATH: &str = "/deletion.json";
-/// Most folders in an answer.
+/// Most folders in a response.
 const FOLDERS_MAX: usize = 1000;
-/// Most names in an answer.
+/// Most names in a response.
 const NAMES_MAX: usize = 100;
 /// Requests that may look through keys at one time. More would keep the disk from other clients.
 static BROWSING: Semaphore = Semaphore::const_new(2);
 
-/// Answers a request for one of these; nothing for another path.
+/// Handles a request for one of these; nothing for another path.
 pub(super) async fn answer<B>(member: &Arc<Member>, request: &Request<B>) -> Option<Answer> {
     let path = request.uri().path();
     if ![RECENT_PATH, FOLDERS_PATH, NAMES_PATH, DELETION_PATH].contains(&path) {

@@ -1,7 +1,7 @@
-//! Entries and heartbeats: pipelined requests, answers in order.
+//! Entries and heartbeats: pipelined requests, responses in order.
 //!
 //! One connection carries one session of openraft's `stream_append` after the other. A session that
-//! was dropped half-way leaves answers behind; its number distinguishes them from those of the next session.
+//! was dropped half-way leaves responses behind; its number distinguishes them from those of the next session.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ use crate::raft_types::{
     vote_to_message,
 };
 
-/// Requests sent ahead of their answers. openraft's receiver takes 64; more would wait there.
+/// Requests sent ahead of their responses. openraft's receiver takes 64; more would wait there.
 const REQUESTS_IN_FLIGHT_MAX: usize = 64;
 
 /// Why a member is sent no more entries. See [`Link::given_up`].
@@ -59,15 +59,15 @@ struct AppendConnection {
     session: u64,
     /// False while a frame is being written and after an error.
     clean: bool,
-    /// Since when a request has been waiting without any answer. Outlives sessions: openraft drops
-    /// a heartbeat's session long before the answer is overdue.
+    /// Since when a request has been waiting without any response. Outlives sessions: openraft drops
+    /// a heartbeat's session long before the response is overdue.
     waiting_since: Option<Instant>,
 }
 
 impl AppendConnection {
     /// Whether another session can use the connection.
     fn is_usable(&mut self, answer_timeout: Duration) -> bool {
-        // Late answers to sessions that were dropped, and the end of the stream if it is there.
+        // Late responses to sessions that were dropped, and the end of the stream if it is there.
         while let Some(answer) = self.connection.reader.next::<peer::AppendAnswer>().now_or_never()
         {
             self.waiting_since = None;
@@ -94,7 +94,7 @@ impl AppendClient {
         Self { link, connection: Mutex::new(None), connecting: None }
     }
 
-    /// Sends requests as they come and yields their answers in order. Ends after the last answer,
+    /// Sends requests as they come and yields their responses in order. Ends after the last response,
     /// or after the first that is not a match.
     pub(crate) async fn stream<'s, S>(
         &'s mut self,
@@ -162,7 +162,7 @@ impl AppendClient {
             let Connection { reader, writer } = &mut connection.connection;
             // A large request takes its time on a slow link and on a slow disk. Meanwhile the follower gives signs of life.
             let mut heard_at = Instant::now();
-            // Requests without an answer, each with the bytes of its entries.
+            // Requests without a response, each with the bytes of its entries.
             let mut sent: VecDeque<(Instant, usize)> = VecDeque::new();
             let mut sent_bytes = 0;
             let mut next = Some(first);
@@ -188,12 +188,12 @@ impl AppendClient {
                     }
                     connection.clean = true;
                 }
-                // A follower answers when its disk has the entries: a slow one is sent no more than it can hold.
+                // A follower responds when its disk has the entries: a slow one is sent no more than it can hold.
                 let has_room = sent.len() < REQUESTS_IN_FLIGHT_MAX && sent_bytes < bytes_max;
                 let oldest = sent.front().map(|(at, _)| *at);
                 let waiting = oldest.is_some();
                 if !waiting && !input_open {
-                    // Sent as many requests as answers were received, and no more will come.
+                    // Sent as many requests as responses were received, and no more will come.
                     return;
                 }
                 let silent_since = oldest.map_or(heard_at, |oldest| oldest.max(heard_at));
@@ -255,7 +255,7 @@ impl AppendClient {
 }
 
 impl Link {
-    /// Interprets a follower's answer. An impossible one is an error.
+    /// Interprets a follower's response. An impossible one is an error.
     fn judge(&self, term: u64, answer: peer::AppendAnswer) -> std::result::Result<Answer, String> {
         use peer::append_answer::Result as Outcome;
         match answer.result {
@@ -340,7 +340,7 @@ fn answer_to_message(session: u64, answer: Answer) -> peer::AppendAnswer {
 /// The receiving side: hands requests to the core until the connection ends.
 pub(crate) async fn serve_appends(connection: Connection, raft: RaftNode, contact: Arc<Contact>) {
     let Connection { mut reader, writer } = connection;
-    // A leader that does not read its answers is not read either.
+    // A leader that does not read its responses is not read either.
     let (answers, receiver) = mpsc::channel(REQUESTS_IN_FLIGHT_MAX);
     let mut writing = tokio::spawn(write_answers(writer, receiver));
     let mut session: Option<(u64, mpsc::Sender<Request>)> = None;
@@ -386,11 +386,11 @@ pub(crate) async fn serve_appends(connection: Connection, raft: RaftNode, contac
 }
 
 fn say_working(answers: &mpsc::Sender<peer::AppendAnswer>) {
-    // When there is no place for it, answers are on their way, which say the same.
+    // When there is no place for it, responses are on their way, which serve the same purpose.
     let _ = answers.try_send(peer::AppendAnswer::default());
 }
 
-/// Answers the requests of one session.
+/// Handles the requests of one session.
 async fn answer_session(
     session: u64,
     mut requests: mpsc::Receiver<Request>,

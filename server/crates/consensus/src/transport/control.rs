@@ -35,7 +35,7 @@ pub(crate) mod method {
     pub(crate) const HEARTBEAT: u32 = 8;
 }
 
-/// Answers control calls.
+/// Handles control calls.
 pub(crate) struct ControlService {
     pub(crate) raft: RaftNode,
     pub(crate) leadership: Arc<Leadership>,

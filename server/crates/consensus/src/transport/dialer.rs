@@ -24,7 +24,7 @@ pub(crate) struct Timeouts {
     pub(crate) answer: Duration,
     /// Longest round trip between members that can elect a leader.
     pub(crate) round_trip_max: Duration,
-    /// For the answer to a leadership transfer, before which the target syncs its log.
+    /// For the response to a leadership transfer, before which the target syncs its log.
     pub(crate) transfer: Duration,
     /// For the next sign of life of a snapshot transfer.
     pub(crate) snapshot_progress: Duration,
@@ -46,7 +46,7 @@ pub(crate) struct Connection {
 /// Why there is no connection.
 #[derive(Debug)]
 pub(crate) enum DialError {
-    /// The member does not answer, or another one answers at its address.
+    /// The member does not respond, or another one responds at its address.
     Unreachable(String),
     /// This member was removed.
     Removed,
@@ -80,7 +80,7 @@ pub(crate) struct Dialer {
     pub(crate) connector: Arc<dyn Connector>,
     pub(crate) counters: Arc<Counters>,
     pub(crate) timeouts: Timeouts,
-    /// Bytes of entries that a follower may be sent ahead of its answers.
+    /// Bytes of entries that a follower may be sent ahead of its responses.
     pub(crate) append_bytes_max: usize,
 }
 

@@ -1,7 +1,7 @@
 //! Frames: how messages stand on a connection between members.
 //!
 //! ```text
-//! connection = magic line, frames          (the caller sends the magic line, without an answer)
+//! connection = magic line, frames          (the caller sends the magic line, without a response)
 //! frame      = length u32 LE, crc32c u32 LE of the message, message (protobuf)
 //! ```
 //!
@@ -41,8 +41,8 @@ const HELLO_BYTES_MAX: usize = 1024;
 
 const HEADER_BYTES: usize = 8;
 
-/// How often a member that is at work says so to the member that waits for it. Less than the shortest time after which that one
-/// gives the connection up.
+/// How often a member that is at work reports that to the member that waits for it. Less than the shortest time after which
+/// that one gives the connection up.
 const WORKING_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Waits for `work`. Calls `tell` every [`WORKING_INTERVAL`].

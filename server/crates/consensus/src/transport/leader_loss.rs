@@ -28,7 +28,7 @@ use crate::raft_types::RaftVote;
 const LOOKS_MAX: usize = 3;
 /// Pause between two looks.
 const LOOK_INTERVAL: Duration = Duration::from_millis(5);
-/// The members stand for election one after the other, so that votes are not split. Each has this time, and what a question to
+/// The members stand for election one after the other, so that votes are not split. Each has this time, and what a request to
 /// the others takes.
 const TURN: Duration = Duration::from_millis(15);
 /// How often a member stands for election before it leaves that to the election timeout.

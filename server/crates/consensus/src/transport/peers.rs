@@ -46,7 +46,7 @@ struct MatchedEntry {
 }
 
 impl Link {
-    /// A control call. A timeout gives the connection up: a peer that answers no vote within it
+    /// A control call. A timeout gives the connection up: a peer that responds to no vote request within it
     /// is better met again on a new connection.
     pub(crate) async fn control(
         &self,

@@ -28,13 +28,13 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 const CALLS_UNSENT_MAX: usize = 1024;
 /// Bytes of the calls of one connection that the called member works on at a time; behind them it stops reading.
 const CALL_BYTES_MAX: u32 = 64 << 20;
-/// Bytes that a call counts for at least: it has a task and an answer.
+/// Bytes that a call counts for at least: it has a task and a response.
 const CALL_BYTES_MIN: u32 = 16 << 10;
-/// Method that the called side answers by itself, to show that it is there.
+/// Method that the called side handles by itself, to show that it is there.
 const PING: u32 = u32::MAX;
 /// Id of pings, which have no waiting caller.
 const PING_ID: u64 = 0;
-/// Calls without an answer above which those whose caller gave up are looked for.
+/// Calls without a response above which those whose caller gave up are looked for.
 const FORGOTTEN_CALLS: usize = 1024;
 
 struct Call {
@@ -186,7 +186,7 @@ enum Next {
     Tick,
 }
 
-/// Tells a slow handler from a dead connection. A side that waits for an answer and has received
+/// Tells a slow handler from a dead connection. A side that waits for a response and has received
 /// nothing for an interval sends a ping; after another silent interval it gives up.
 #[derive(Default)]
 pub struct Liveness {
@@ -256,19 +256,19 @@ async fn read_answers(mut reader: FrameReader, pending: Pending, received: Arc<A
     }
 }
 
-/// Answers the calls of one connection.
+/// Handles the calls of one connection.
 pub(crate) type CallHandler =
     Arc<dyn Fn(u32, Bytes) -> BoxFuture<'static, peer::call_answer::Result> + Send + Sync>;
 
 /// The called side: works on calls until the connection ends.
 pub(crate) async fn serve_calls(connection: Connection, handler: CallHandler) {
     let Connection { mut reader, writer } = connection;
-    // Never full of answers: each holds its part of the permits.
+    // Never full of responses: each holds its part of the permits.
     let (answers, receiver) = mpsc::channel((CALL_BYTES_MAX / CALL_BYTES_MIN) as usize);
     let mut writing = tokio::spawn(write_answers(writer, receiver));
     let permits = Arc::new(Semaphore::new(CALL_BYTES_MAX as usize));
     let say_working = || {
-        // When there is no place for it, answers are on their way, which say the same.
+        // When there is no place for it, responses are on their way, which serve the same purpose.
         let _ = answers.try_send((pong(), None));
     };
     loop {
@@ -302,14 +302,14 @@ pub(crate) async fn serve_calls(connection: Connection, handler: CallHandler) {
         };
         tokio::spawn(async move {
             let result = work.await;
-            // The permit travels with the answer, so that unread answers hold it.
+            // The permit travels with the response, so that unread responses hold it.
             let answer = peer::CallAnswer { id: request.id, result: Some(result) };
             let _ = answers.send((answer, Some(permit))).await;
         });
     }
 }
 
-/// The answer to a ping, also to one that was not read yet.
+/// The response to a ping, also to one that was not read yet.
 fn pong() -> peer::CallAnswer {
     peer::CallAnswer { id: PING_ID, result: Some(peer::call_answer::Result::Body(Bytes::new())) }
 }

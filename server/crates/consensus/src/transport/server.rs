@@ -22,7 +22,7 @@ use crate::apply::RaftNode;
 use crate::leadership::Contact;
 use crate::peers::BoxedStream;
 
-/// How long a connection may take to say what it is.
+/// How long a connection may take to identify itself.
 const NEGOTIATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Only so many connections are given that time: the newest, so that other programs cannot keep members out.
 const NEGOTIATIONS_MAX: usize = 1024;

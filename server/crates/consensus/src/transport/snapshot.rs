@@ -1,7 +1,7 @@
 //! Snapshots: the files of one directory, streamed in chunks.
 //!
 //! The transfer may take as long as it needs, but never stand still: while the receiver writes or
-//! installs it says so at least once per second.
+//! installs it reports that at least once per second.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -33,7 +33,7 @@ use crate::state_machine::{AppliedState, SnapshotFiles, StateMachine};
 const CHUNK_BYTES: usize = 512 * 1024;
 /// Bytes of a received file that may wait to be written to the disk. More would delay every log on the same disk.
 const SYNC_BYTES: usize = 4 * 1024 * 1024;
-/// How often a receiver that installs says that it is alive.
+/// How often a receiver that installs reports that it is alive.
 const WORKING_INTERVAL: Duration = Duration::from_secs(1);
 /// Most files in a snapshot; a longer list is a broken sender.
 const FILES_MAX: usize = 1_000_000;

@@ -1,5 +1,5 @@
-//! Work that does not fit waits: for disks, for busy members, for the next round. No member ends, and no answer is
-//! lost.
+//! Work that does not fit waits: for disks, for busy members, for the next round. No member ends, and no response
+//! is lost.
 
 use std::io;
 use std::path::Path;

@@ -29,13 +29,13 @@ pub const CLUSTER: u64 = 0xc1;
 pub const PATIENCE: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(5);
 
-/// Method of [`PeerHandler::call`]: propose the body and answer the index.
+/// Method of [`PeerHandler::call`]: propose the body and return the index.
 pub const FORWARD: u32 = 1;
-/// Answers the body.
+/// Returns the body.
 pub const ECHO: u32 = 2;
-/// Never answers.
+/// Never responds.
 pub const HANG: u32 = 3;
-/// Answers the body after [`SLOW_ANSWER`].
+/// Returns the body after [`SLOW_ANSWER`].
 pub const SLOW: u32 = 4;
 /// Longer than a caller waits for a sign of life before it gives a connection up.
 const SLOW_ANSWER: Duration = Duration::from_secs(3);
@@ -151,7 +151,7 @@ pub struct Member {
     pub handler_calls: Arc<HandlerCalls>,
 }
 
-/// Members that know each other's addresses.
+/// Members that have each other's addresses.
 pub struct Cluster {
     pub directory: tempfile::TempDir,
     pub network: Arc<Network>,

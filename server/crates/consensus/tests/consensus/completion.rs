@@ -1,4 +1,4 @@
-//! Answers that travel between threads.
+//! Responses that travel between threads.
 
 use std::thread;
 

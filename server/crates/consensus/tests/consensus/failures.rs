@@ -337,7 +337,7 @@ async fn a_leader_works_while_its_disk_reads_old_entries() {
 async fn a_member_of_another_cluster_is_refused() {
     let cluster = Cluster::of(1, test_options()).await;
     let elsewhere = tempfile::tempdir().unwrap();
-    // Own data directory, same network: its directory says that member 1 is its peer.
+    // Own data directory, same network: its directory records that member 1 is its peer.
     let options = ConsensusOptions { cluster_id: CLUSTER + 1, ..test_options() };
     let log = new_log(&elsewhere.path().join("log"), 2, [1, 2].into());
     let network = &cluster.network;

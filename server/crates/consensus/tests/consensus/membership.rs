@@ -70,7 +70,7 @@ async fn a_change_without_a_majority_times_out() {
     // Member 9 does not run, so the new quorum of two is never there.
     cluster.change(1, MembershipChange::AddLearner(9)).await.unwrap();
     assert_eq!(cluster.change(1, MembershipChange::Promote(9)).await, Err(ChangeError::TimedOut));
-    // The sole voter's short cut must not answer any more.
+    // The sole voter's short cut must not respond any more.
     let read = in_time("a read", cluster.consensus(1).read_index()).await;
     assert!(matches!(read, Err(ReadIndexError::TimedOut | ReadIndexError::NoLeader)), "{read:?}");
 }

@@ -63,7 +63,7 @@ impl Connector for CuttableConnector {
         Box::pin(async move {
             let to = network.member_at(&address);
             if network.is_cut(from, to) {
-                // As a lost SYN: no answer.
+                // As a lost SYN: no response.
                 return std::future::pending().await;
             }
             let stream = TcpConnector.connect(address).await?;

@@ -112,7 +112,7 @@ impl Connector for PipeConnector {
         let (pipes, member) = (self.0.clone(), self.1);
         Box::pin(async move {
             let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
-            // The other side sees the connection first, and this one its answer.
+            // The other side sees the connection first, and this one its response.
             tokio::time::sleep(2 * pipes.latency).await;
             let listener = pipes.listeners.lock().get(&port).cloned();
             let listener = listener.ok_or_else(refused)?;
@@ -275,15 +275,15 @@ async fn members_far_from_each_other_keep_their_leader() {
     }
 }
 
-/// As etcd's guide says for a round trip of 300 ms.
+/// As etcd's guide recommends for a round trip of 300 ms.
 #[tokio::test(start_paused = true)]
 async fn timers_that_fit_the_round_trip_keep_the_leader() {
     let latency = Duration::from_millis(150);
     assert_steady(latency, Duration::from_millis(300), Duration::from_secs(3)).await;
 }
 
-/// Without writes only heartbeats keep the leadership, and their answers are long on their way. A satellite, or a link with full
-/// buffers.
+/// Without writes only heartbeats keep the leadership, and their responses are long on their way. A satellite, or a link with
+/// full buffers.
 #[tokio::test(start_paused = true)]
 async fn a_leader_far_from_the_others_takes_writes_after_a_silence() {
     for round_trip in [450, 600, 800].map(Duration::from_millis) {
@@ -375,7 +375,7 @@ async fn a_leader_whose_process_has_ended_is_replaced_at_once() {
     for round_trip in [0, 40, 120].map(Duration::from_millis) {
         let seed = rand::random();
         let outage = outage(seed, true, round_trip / 2).await;
-        // A look, a question, a vote and a heartbeat, and each of the last three may need a new connection.
+        // A look, a request, a vote and a heartbeat, and each of the last three may need a new connection.
         let limit = Duration::from_millis(100) + 10 * round_trip;
         assert!(
             outage < limit,

@@ -190,7 +190,7 @@ impl BoltFile {
     /// out of the file. bbolt's own check looks at the same.
     ///
     /// # Errors
-    /// [`FileError::Io`]. What is wrong with the file is in the answer.
+    /// [`FileError::Io`]. What is wrong with the file is in the result.
     pub fn check(&self) -> Result<Integrity, FileError> {
         let mut integrity = Integrity::default();
         let mut note = |problem: String| {

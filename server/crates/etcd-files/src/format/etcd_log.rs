@@ -220,7 +220,7 @@ pub struct EtcdLog {
     pub last_index: u64,
     /// The entries behind the asked index.
     pub entries: Vec<EtcdEntry>,
-    /// The newest snapshot that the log says the member had.
+    /// The newest snapshot that the member had according to the log.
     pub snapshot_index: u64,
     /// Whether the last record was cut off: the program ended while it was written, and it was never
     /// acknowledged.
@@ -229,7 +229,7 @@ pub struct EtcdLog {
 
 impl EtcdLog {
     /// Reads the log of a directory. Keeps the entries behind `after`, and of those before only what
-    /// `is_wanted` says: they may be many, and most of them are in the database.
+    /// `is_wanted` selects: they may be many, and most of them are in the database.
     ///
     /// # Errors
     /// [`FileError`] for a directory that holds no log, and for damage before the last record.

@@ -1,7 +1,7 @@
 //! etcd's files, read and written without etcd.
 //!
 //! Owns the format of a bbolt database ([`BoltBuilder`], [`BoltFile`]), of etcd's write-ahead log and
-//! of the digest behind a snapshot. Knows what stands in a file, not what it means: which buckets a
+//! of the digest behind a snapshot. Handles what stands in a file, not what it means: which buckets a
 //! member needs is decided by the server.
 //!
 //! ```text

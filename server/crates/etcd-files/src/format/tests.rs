@@ -1,4 +1,4 @@
-//! Files that are built can be read; files that are damaged cannot, and say so.
+//! Files that are built can be read; files that are damaged cannot, and return an error.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;

@@ -1,5 +1,5 @@
 //! The JSON gateway: etcd's API as HTTP and JSON under `/v3/`, byte for byte as etcd's grpc-gateway
-//! answers.
+//! responds.
 //!
 //! A request becomes a call of our own gRPC services inside this process, with the credentials that
 //! its headers carry. Nothing here interprets a call.
@@ -34,7 +34,7 @@ use self::routes::Route;
 use self::transcode::Unread;
 use crate::Limits;
 
-/// Where the gateway answers.
+/// Where the gateway responds.
 pub const PREFIX: &str = "/v3/";
 /// The old name of [`PREFIX`], which clients of etcd 3.3 use.
 pub const BETA_PREFIX: &str = "/v3beta/";
@@ -68,7 +68,7 @@ impl<S: Callee> Gateway<S> {
         Self { services, limits, streams: Arc::new(Semaphore::new(streams_max)) }
     }
 
-    /// Answers a request below [`PREFIX`].
+    /// Handles a request below [`PREFIX`].
     pub async fn call(&self, request: Request<RequestBody>) -> Response<ResponseBody> {
         // Without its type: what is built of this call would have a type too deep for the compiler.
         let answer: BoxFuture<'_, _> = Box::pin(self.answer(request));
@@ -230,7 +230,7 @@ impl<S: Callee> Gateway<S> {
                     // The client is gone.
                     Some(Err(_)) => return,
                     None => match unread.check_end() {
-                        // Dropping the sender says that there was no failure.
+                        // Dropping the sender means that there was no failure.
                         Ok(()) => return,
                         Err(text) => break undecodable(&text),
                     },
@@ -239,7 +239,7 @@ impl<S: Callee> Gateway<S> {
                     break gateway.too_large(unread.len());
                 }
             };
-            // The receiver is gone when the answers have ended.
+            // The receiver is gone when the responses have ended.
             let _ = report.send(failure);
         };
         (messages, malformed)
@@ -395,7 +395,7 @@ fn chunks(mut line: Bytes) -> impl Iterator<Item = Bytes> {
     std::iter::once(line).chain(end)
 }
 
-/// The answers to a streaming call: a line each, and one for the error at the end.
+/// The responses to a streaming call: a line each, and one for the error at the end.
 ///
 /// The HTTP status is that of the first line, so this waits for it.
 async fn lines(

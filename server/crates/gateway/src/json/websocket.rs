@@ -1,5 +1,5 @@
 //! Websockets to the gateway, as etcd wraps it: each message of the client is a line of the request's
-//! body, each line of the answer a message to the client.
+//! body, each line of the response a message to the client.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -151,7 +151,7 @@ async fn serve<S: Callee>(gateway: Gateway<S>, call: Request<()>, upgraded: Upgr
             };
             let line = Bytes::from([&data[..], b"\n"].concat());
             if lines.send(line).await.is_err() {
-                // The call takes no more; the client may still read its answers.
+                // The call takes no more; the client may still read its responses.
                 std::future::pending::<()>().await;
             }
         }
@@ -169,7 +169,7 @@ async fn serve<S: Callee>(gateway: Gateway<S>, call: Request<()>, upgraded: Upgr
     let _ = outgoing.close().await;
 }
 
-/// Sends each line of the answer as a message.
+/// Sends each line of the response as a message.
 async fn send_lines(mut body: ResponseBody, outgoing: &mut SplitSink<Socket, Message>) {
     let mut pending = BytesMut::new();
     loop {

@@ -1,7 +1,7 @@
 //! `If-Match` and `If-None-Match`: entity tags are revisions.
 //!
 //! The tag of a key is the revision of its last change in quotes; a key that does not exist has `"0"`,
-//! so that a client can say "only if it does not exist" in either header.
+//! so that a client can express "only if it does not exist" in either header.
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
@@ -93,7 +93,7 @@ impl Conditions {
     }
 
     /// Whether a transaction can check them without looking first: `If-Match` with several tags
-    /// means "one of them", and a transaction can only say "all of them".
+    /// means "one of them", and a transaction can only express "all of them".
     pub fn needs_look(&self) -> bool {
         matches!(&self.present, Some(Tags::Revisions(revisions)) if revisions.len() != 1)
     }

@@ -35,7 +35,7 @@ pub(super) struct Watch {
 }
 
 impl Watch {
-    /// The next answer; nothing at the end.
+    /// The next response; nothing at the end.
     pub(super) async fn next_response(&mut self) -> Result<Option<WatchResponse>, Problem> {
         let Some(message) = self.answers.next_message().await else {
             return Ok(None);
@@ -155,7 +155,7 @@ impl<S: Callee> Exchange<S> {
     }
 }
 
-/// The events of one answer. Only the last of a revision carries its id: a client that lost the
+/// The events of one response. Only the last of a revision carries its id: a client that lost the
 /// connection in between gets the whole revision again.
 fn changes(response: &WatchResponse) -> Result<Bytes, Problem> {
     let mut pairs = Vec::with_capacity(response.events.len());

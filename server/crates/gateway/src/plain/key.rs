@@ -96,7 +96,7 @@ impl<S: Callee> Exchange<S> {
         };
         let headers = response.headers_mut();
         headers.insert(header::ETAG, entity_tag(found.revision()));
-        // A stored answer may be shown again only after asking whether it still holds.
+        // A stored response may be shown again only after asking whether it still holds.
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
         set_revision(headers, found.store_revision);
         if let Some(seconds) = wait
@@ -249,8 +249,8 @@ impl<S: Callee> Exchange<S> {
         Ok((seen == Some(0), revision_of(&written)))
     }
 
-    /// Makes a change if the conditions hold; the answer, and the revision that the key is known to
-    /// have had before.
+    /// Makes a change if the conditions hold; the response, and the revision that the key is known
+    /// to have had before.
     async fn change_if(
         &self,
         key: &Bytes,

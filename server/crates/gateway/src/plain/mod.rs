@@ -39,12 +39,12 @@ const LEASE_PREFIX: &str = "/leases/";
 const DESCRIPTION_PATH: &str = "/openapi.json";
 const DESCRIPTION: &str = include_str!("../../../../../docs/reference/openapi.json");
 
-/// The revision of the store that an answer shows or made.
+/// The revision of the store that a response shows or made.
 const REVISION_HEADER: &str = "metastore-revision";
 /// The request headers that a page of another origin may send.
 const ALLOWED_HEADERS: &str = "accept, content-type, authorization, if-match, if-none-match, \
                                last-event-id, prefer";
-/// The answer headers that a page of another origin may see.
+/// The response headers that a page of another origin may see.
 const EXPOSED_HEADERS: &str = "etag, link, location, metastore-revision, metastore-create-revision, \
                                metastore-mod-revision, metastore-version, metastore-lease, \
                                metastore-lease-ttl";
@@ -75,7 +75,7 @@ pub struct PlainApi<S> {
     limits: Limits,
 }
 
-/// One request, and the means to answer it.
+/// One request, and the means to respond to it.
 struct Exchange<S> {
     limits: Limits,
     caller: Caller<S>,
@@ -88,7 +88,7 @@ impl<S: Callee> PlainApi<S> {
         Self { services, limits }
     }
 
-    /// Answers a request whose path is [ours](owns).
+    /// Handles a request whose path is [ours](owns).
     pub async fn call(&self, request: Request<RequestBody>) -> Response<ResponseBody> {
         let (parts, body) = request.into_parts();
         let exchange = Exchange {

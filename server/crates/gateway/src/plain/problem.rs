@@ -10,7 +10,7 @@ use crate::json::http_status;
 /// Seconds after which a client may ask again where a leader is missing.
 const RETRY_AFTER_SECONDS: &str = "1";
 
-/// An answer that says what went wrong.
+/// A response that describes what went wrong.
 #[derive(Debug)]
 pub struct Problem {
     status: StatusCode,
@@ -59,7 +59,7 @@ impl Problem {
         self
     }
 
-    /// The answer.
+    /// The response.
     pub fn into_response(self) -> Response<ResponseBody> {
         let body = serde_json::json!({
             "title": self.status.canonical_reason().unwrap_or("Error"),

@@ -20,11 +20,11 @@ const _: () = assert!(
 pub(super) const DATA: u8 = 0;
 /// The kind of a frame with headers.
 pub(super) const HEADERS: u8 = 1;
-/// The kind of a ping and its answer.
+/// The kind of a ping and its response.
 pub(super) const PING: u8 = 6;
 /// The kind of the last frame of a connection.
 pub(super) const GO_AWAY: u8 = 7;
-/// The flag that marks the answer to a ping.
+/// The flag that marks the response to a ping.
 pub(super) const ACK: u8 = 1;
 
 thread_local! {

@@ -31,12 +31,13 @@ impl PingCount {
         }
     }
 
-    /// A reference to upgrade for each request, and to keep until its answer is complete.
+    /// A reference to upgrade for each request, and to keep until its response is complete.
     pub(crate) fn open_requests(&self) -> Weak<()> {
         Arc::downgrade(&self.open_requests)
     }
 
-    /// Headers or data were sent. The next ping is never too early: it may measure the speed of the answer.
+    /// Headers or data were sent. The next ping is never too early: it may measure the speed of the
+    /// response.
     pub(super) fn add_answer(&mut self) {
         self.has_answered = true;
     }

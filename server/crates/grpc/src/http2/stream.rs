@@ -1,6 +1,6 @@
 //! The socket of an HTTP/2 connection, as hyper sees it.
 //!
-//! hyper and h2 write many times while a connection is polled: between two requests, and at each answer of a
+//! hyper and h2 write many times while a connection is polled: between two requests, and at each response of a
 //! kilobyte or more. Each write would be a system call. Here they gather in a buffer, which is sent when the
 //! connection has been polled.
 
@@ -20,8 +20,8 @@ use super::frames::{self, FrameQueue};
 use super::pings::PingCount;
 use crate::protocol::PREFACE;
 
-/// Bytes after which a connection stops reading, and the others of its thread get their turn. It decodes and
-/// answers without end otherwise, if its client sends without end. They hold some hundred small requests.
+/// Bytes after which a connection stops reading, and the other connections of its thread can run. It decodes
+/// and responds without end otherwise, if its client sends without end. They hold some hundred small requests.
 const TURN_BYTES: usize = 128 * 1024;
 /// Bytes that may wait to be sent. At the limit the connection writes to the socket, and waits for it. One more
 /// write is taken before, which has up to a frame.

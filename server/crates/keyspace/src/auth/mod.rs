@@ -231,7 +231,7 @@ pub struct AuthApplied {
     pub index: u64,
     /// The auth revision after it.
     pub auth_revision: u64,
-    /// The store's revision at it, for the header of the answer.
+    /// The store's revision at it, for the header of the response.
     pub revision: i64,
 }
 

@@ -21,7 +21,7 @@ use crate::{Answer, Keyspace};
 const TOKEN_LETTERS: usize = 16;
 const LETTERS: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
 
-/// Etcd's answers that have no code of their own.
+/// Etcd's errors that have no code of their own.
 const NO_PASSWORD_USER: &str =
     "auth: authentication failed, password was given for no password user";
 const VERIFY_ONLY: &str = "auth: token signing attempted with verify-only key";
@@ -82,7 +82,7 @@ impl AuthManager {
         checked
     }
 
-    /// The token that the answer to Authenticate carries.
+    /// The token that the response to Authenticate carries.
     fn token(
         &self,
         name: &str,

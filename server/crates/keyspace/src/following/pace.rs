@@ -1,6 +1,6 @@
 //! Whether the copy keeps up with the followed cluster.
 //!
-//! The leader says so every second through the log, and at once when the copy stands still. So a member gets this report
+//! The leader reports it every second through the log, and at once when the copy stands still. So a member gets this report
 //! only while the leader, a quorum and the member itself work. Requests, `/readyz`, metrics and the commands of operators
 //! all ask here.
 

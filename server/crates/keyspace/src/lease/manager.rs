@@ -192,7 +192,7 @@ mod tests {
     use super::*;
 
     /// Leader, follower, leader again, without a look in between: the leader of the second term renewed the
-    /// lease, so the deadline of the first term says nothing.
+    /// lease, so the deadline of the first term is meaningless.
     #[tokio::test(start_paused = true)]
     async fn deadlines_of_an_earlier_term_do_not_count() {
         let leases = LeaseManager::new(Duration::from_secs(1), false);

@@ -140,7 +140,7 @@ impl Keyspace {
         }
     }
 
-    /// Whether a client may see the keys of these leases: those that `keys` says they have.
+    /// Whether a client may see the keys of these leases: those that `keys` returns for them.
     ///
     /// # Errors
     /// `invalid auth token`, `user name is empty`, `permission denied`; the engine's.
@@ -176,7 +176,7 @@ impl Keyspace {
     /// Renews a lease; the TTL in seconds, 0 for an unknown lease.
     ///
     /// # Errors
-    /// `no leader`, `request timed out`, `permission denied` and what else says that the client may
+    /// `no leader`, `request timed out`, `permission denied` and what else means that the client may
     /// not.
     pub async fn renew_lease(
         &self,

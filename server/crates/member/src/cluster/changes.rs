@@ -107,7 +107,7 @@ impl Member {
     /// Has the leader with this id make another voter the leader. 0: this member leads.
     ///
     /// # Errors
-    /// As [`move_leader`](Self::move_leader), and that the member does not answer.
+    /// As [`move_leader`](Self::move_leader), and that the member does not respond.
     pub async fn move_leader_from(&self, leader: u64, target: u64) -> Result<(), RequestError> {
         if self.is_this_member(leader) {
             return self.move_leader(target).await;
@@ -139,7 +139,7 @@ impl Member {
                 && self.replication.pause(VOTE_PAUSE).await
             {}
         };
-        // When it gets no vote, the transfer fails and says so.
+        // When it gets no vote, the transfer fails and reports it.
         let _ = tokio::time::timeout(patience, has_vote).await;
         match self.replication.consensus.transfer_leader(target, patience).await {
             Ok(()) => Ok(()),
@@ -156,7 +156,7 @@ impl Member {
     /// # Errors
     /// As etcd's Member calls.
     pub async fn change_members(&self, change: Change) -> Result<Vec<MemberRecord>, RequestError> {
-        // Every member of etcd judges by its own connections, and says at once that too few are left. Here
+        // Every member of etcd judges by its own connections, and reports at once that too few are left. Here
         // the leader judges. Without a leader this member does, or the client would wait for a timeout.
         if self.replication.leader().is_none() {
             match &change {
@@ -177,8 +177,8 @@ impl Member {
             change: Some(change.clone()),
         };
         let answer = self.replication.ask_leader(&command, self, patience).await;
-        // The leader makes a change once. When its answer is lost it is asked again, and says that the new member
-        // exists already. So what the change became is what applying it here gave.
+        // The leader makes a change once. When its response is lost it is asked again, and reports that the new
+        // member exists already. So what the change became is what applying it here gave.
         let mut applied = result.wait().now_or_never().flatten();
         if applied.is_none() && (answer.is_ok() || self.replication.leader().is_some()) {
             let caught_up = self.replication.catch_up_with_leader().await;
@@ -214,7 +214,7 @@ impl Member {
             return Err(LeaderCallError::NotLeader);
         }
         let consensus_change = match self.check_change(change) {
-            // This depends on connections, and an answer from a quorum would not come.
+            // This depends on connections, and a response from a quorum would not come.
             Err(LeaderCallError::Failed(RequestError::Etcd(EtcdError::Unhealthy))) => {
                 return Err(EtcdError::Unhealthy.into());
             }
@@ -235,7 +235,7 @@ impl Member {
                 note_change(change);
                 Ok(())
             }
-            // Another leader may have the answer, or this one when the previous change is done.
+            // Another leader may have the response, or this one when the previous change is done.
             Err(
                 ChangeError::NotLeader { .. }
                 | ChangeError::InProgress
@@ -258,7 +258,7 @@ impl Member {
             Change::Add(member) => {
                 self.check_may_add(member)?;
                 // A change of the voters counts here from the entry on that makes it, in etcd only when the old
-                // majority has agreed. A member that cannot be started before its addition is committed must not
+                // quorum has agreed. A member that cannot be started before its addition is committed must not
                 // be needed to commit it: it gets the log first, and its vote from `give_votes` when it is there.
                 MembershipChange::AddLearner(member.id)
             }
@@ -403,7 +403,7 @@ pub async fn give_votes(member: Arc<Member>) {
         }
         for id in member.waiting_for_votes() {
             let change = MembershipChange::Promote(id);
-            // The entry has no command, so it has no answer to look at. A failed attempt is repeated later.
+            // The entry has no command, so it has no response to look at. A failed attempt is repeated later.
             let _ = member.replication.consensus.change_membership(change, Bytes::new()).await;
             if member.replication.consensus.voters().contains(&id) {
                 tracing::info!(

@@ -94,7 +94,7 @@ impl MemberDirectory {
     }
 
     /// Applies a change of the members. Makes the checks that need the replicated state; the
-    /// consensus layer has made the same change to the voters whatever this answers, so the checks
+    /// consensus layer has made the same change to the voters whatever this responds, so the checks
     /// of [`Directory::check_change`] must have passed before the proposal.
     pub fn apply_membership(
         &self,
@@ -201,7 +201,7 @@ impl MemberDirectory {
     }
 }
 
-/// Says in etcd's words how the members change.
+/// Logs in etcd's words how the members change.
 fn log_change(change: &membership_command::Change) {
     match change {
         membership_command::Change::Add(member) => log_addition(member),
@@ -211,7 +211,7 @@ fn log_change(change: &membership_command::Change) {
         membership_command::Change::Promote(id) => {
             tracing::info!("promoted-member-id" = format!("{id:x}"), "promote member")
         }
-        // Its start says so.
+        // Its start logs it.
         membership_command::Change::ForceSingle(_) => {}
     }
 }
@@ -225,7 +225,7 @@ fn log_addition(member: &MemberRecord) {
     );
 }
 
-/// Says in etcd's words that the cluster has another version, and during a downgrade that this member may
+/// Logs in etcd's words that the cluster has another version, and during a downgrade that this member may
 /// be replaced by the older program: tools wait for that.
 fn log_cluster_version(before: &Directory, after: &Directory) {
     let Some(version) = after.version() else {

@@ -46,7 +46,7 @@ enum Decision {
 }
 
 /// Decides the cluster version. `lowest` is the lowest version that a member runs; nothing when one
-/// did not answer.
+/// did not respond.
 fn decide(cluster: Option<Version>, lowest: Option<Version>, target: Option<Version>) -> Decision {
     let Some(cluster) = cluster else {
         return Decision::Set(lowest.unwrap_or(Version::OLDEST).of_cluster());
@@ -68,7 +68,7 @@ fn decide(cluster: Option<Version>, lowest: Option<Version>, target: Option<Vers
 }
 
 /// Whether all members run the target of a downgrade; nothing in `members` for one that did not
-/// answer.
+/// respond.
 fn is_downgraded(target: Version, members: &[Option<Version>]) -> bool {
     members.iter().all(|member| member.is_some_and(|version| version.of_cluster() == target))
 }
@@ -88,7 +88,7 @@ impl Member {
             }
             Ok(DowngradeAction::Enable) => self.enable_downgrade(&request.version).await,
             Ok(DowngradeAction::Cancel) => {
-                // etcd says in its log that there was nothing to cancel, and answers as if there was.
+                // etcd logs that there was nothing to cancel, and responds as if there was.
                 if let Err(error) = self.cancel_downgrade().await {
                     tracing::warn!(%error, "failed to cancel downgrade");
                 }
@@ -140,7 +140,7 @@ impl Member {
         if directory.downgrade_target.is_some() {
             self.set_downgrade(None).await?;
         } else {
-            // etcd says so in its log only, and answers with success.
+            // etcd only logs that, and responds with success.
             tracing::warn!(
                 error = EtcdError::NoInflightDowngrade.text(),
                 "failed to cancel downgrade"
@@ -165,7 +165,7 @@ impl Member {
         }
     }
 
-    /// The versions of all members; nothing for one that does not answer.
+    /// The versions of all members; nothing for one that does not respond.
     async fn member_versions(&self) -> Vec<Option<Version>> {
         let directory = self.directory.current();
         let questions = directory.members.keys().map(|member| async move {
@@ -183,7 +183,7 @@ impl Member {
     }
 
     /// Asks all members and sets the cluster version if it is not the right one. A new cluster gets
-    /// one without the answers of all members only if `patience_is_over`.
+    /// one without the responses of all members only if `patience_is_over`.
     async fn look_at_versions(&self, patience_is_over: bool) {
         let members = self.member_versions().await;
         let lowest =

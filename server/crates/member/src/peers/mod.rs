@@ -1,4 +1,4 @@
-//! The other members: where they are, how they are reached, and what they are answered.
+//! The other members: where they are, how they are reached, and how their requests are served.
 
 pub mod service;
 pub mod transport;
@@ -66,10 +66,11 @@ impl Member {
         id == 0 || id == self.replication.member_id
     }
 
-    /// Passes a request on to another member, and returns its answer. The caller has checked what the client may do.
+    /// Passes a request on to another member, and returns its response. The caller has checked what the client may
+    /// do.
     ///
     /// # Errors
-    /// `member not found`, the other member's error, or that it does not answer.
+    /// `member not found`, the other member's error, or that it does not respond.
     pub(crate) async fn call_member<T: Message + Default>(
         &self,
         member: u64,

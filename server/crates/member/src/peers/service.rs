@@ -1,4 +1,4 @@
-//! Answers what other members ask: forwarded proposals, leases, changes of the members, hashes.
+//! Handles what other members ask: forwarded proposals, leases, changes of the members, hashes.
 
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -42,19 +42,19 @@ pub struct PeerService {
 
 impl PeerService {
     /// A service that reports to `events` and hands connections that are no peer's to `http`. To be made in
-    /// the runtime that shall answer.
+    /// the runtime that shall respond.
     pub fn new(events: mpsc::Sender<PeerEvent>, http: mpsc::Sender<BoxedStream>) -> Self {
         Self { member: OnceLock::new(), runtime: Handle::current(), events, http }
     }
 
-    /// Starts to answer for `member`.
+    /// Starts to respond for `member`.
     pub fn serve(&self, member: &Arc<Member>) {
-        // A second call would mean two nodes in one process, which startup does not do.
+        // A second call would mean two members in one process, which startup does not do.
         let _ = self.member.set(Arc::downgrade(member));
     }
 }
 
-/// Answers a question that is put to the leader.
+/// Handles a request that is sent to the leader.
 async fn answer_as_leader<Q: LeaderOnlyRequest>(
     host: &impl LeaderOnlyHandler<Q>,
     body: Bytes,

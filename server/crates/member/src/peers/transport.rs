@@ -109,7 +109,7 @@ fn dial_error(address: &PeerAddress, error: &io::Error) -> io::Error {
         io::ErrorKind::NetworkUnreachable => "network is unreachable".to_owned(),
         io::ErrorKind::TimedOut => "connection timed out".to_owned(),
         io::ErrorKind::NotFound => "no such file or directory".to_owned(),
-        // The resolver's errors have no kind; they say what they are.
+        // The resolver's errors have no kind; their texts describe them.
         _ => error.to_string(),
     };
     io::Error::new(error.kind(), format!("dial {network} {address}: connect: {reason}"))

@@ -321,7 +321,7 @@ fn a_mutated_command_is_refused_or_applied() {
     });
 }
 
-/// Its client has the answer of the cluster whose place was taken.
+/// Its client has the response of the cluster whose place was taken.
 #[test]
 fn a_lease_that_was_granted_right_before_a_takeover_exists_after_it() {
     let member = Member::new(EngineKind::Memory);

@@ -65,7 +65,7 @@ impl ClientTls {
         Ok(Self { config: Arc::new(config), server_name: None })
     }
 
-    /// Expects this name in every certificate, whatever the URL says: etcd does so for members that
+    /// Expects this name in every certificate, regardless of the URL: etcd does so for members that
     /// were found by DNS.
     #[must_use]
     pub fn expecting(mut self, server_name: Option<String>) -> Self {

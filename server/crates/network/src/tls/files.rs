@@ -71,7 +71,7 @@ impl<T: Send + Sync + 'static> WatchedFiles<T> {
     /// Reads the files for the first time.
     ///
     /// # Errors
-    /// Go's text for files that cannot be opened, or what `parse` says.
+    /// Go's text for files that cannot be opened, or the error of `parse`.
     pub(super) fn open(
         paths: Vec<PathBuf>,
         parse: impl Fn(&[Vec<u8>]) -> Result<T, String> + Send + Sync + 'static,

@@ -1,6 +1,6 @@
 //! Certificates: reads them, checks them, and renews them while connections go on.
 //!
-//! Owns everything about TLS that is the same for clients and members. Knows no URL and no service; a listener or dialer passes
+//! Owns everything about TLS that is the same for clients and members. Uses no URL and no service; a listener or dialer passes
 //! a [`TlsSettings`] and gets a [`ServerTls`] or a [`ClientTls`].
 //!
 //! Every handshake looks whether a file has changed (one `stat` each) and reads it again if so, so a
@@ -8,7 +8,7 @@
 //! A file that cannot be used any more leaves what was read before in place, with a warning: it is
 //! most likely in the middle of being replaced.
 //!
-//! Where etcd's texts come from Go's TLS library, [`text`] says the same in the same words.
+//! Where etcd's texts come from Go's TLS library, [`text`] has the same texts.
 
 mod addresses;
 mod cipher_suites;

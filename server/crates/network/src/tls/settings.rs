@@ -55,7 +55,8 @@ pub struct TlsSettings {
     pub skip_client_san_verification: bool,
     /// `--auto-tls`.
     pub auto: bool,
-    /// Certificates of the other side are not checked: an option says so, or they are generated ones, which no authority signs.
+    /// Certificates of the other side are not checked: an option turns that off, or they are generated ones, which no authority
+    /// signs.
     pub skips_verification: bool,
     /// `--tls-min-version`; nothing means TLS 1.2.
     pub min_version: Option<TlsVersion>,

@@ -22,7 +22,7 @@ tokio::task_local! {
     static REASON: Cell<Option<String>>;
 }
 
-/// Does a handshake, whose error says in words why a certificate was refused.
+/// Does a handshake, whose error explains why a certificate was refused.
 pub(super) async fn with_certificate_errors<T>(
     handshake: impl Future<Output = io::Result<T>>,
 ) -> io::Result<T> {

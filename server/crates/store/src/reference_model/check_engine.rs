@@ -33,7 +33,7 @@ pub fn fresh_seed() -> u64 {
 }
 
 /// Runs `steps` rounds of random commands and reads on an empty engine and on the model, and
-/// compares every answer, every event, the leases, HashKV, and the state after opening it again.
+/// compares every response, every event, the leases, HashKV, and the state after opening it again.
 ///
 /// # Panics
 /// At the first difference. The seed is printed.
@@ -90,7 +90,7 @@ pub fn check_read_before_publication(engine: SharedEngine) {
 /// or no numbers at all, and readers see right counts from then on.
 ///
 /// # Panics
-/// When a count stays wrong, or nothing says that they were.
+/// When a count stays wrong, or nothing reports that they were.
 pub fn check_wrong_key_counts(engine: SharedEngine) {
     const KEYS: usize = 3000;
     let everything = RangeRequest {
@@ -150,7 +150,7 @@ pub fn check_wrong_key_counts(engine: SharedEngine) {
 /// Old revisions of a key with a long history are read right, before and after compactions.
 ///
 /// # Panics
-/// At the first wrong answer.
+/// At the first wrong response.
 pub fn check_old_reads(engine: SharedEngine, seed: u64) {
     let _print_seed = PrintSeed(seed);
     let mut random = RandomCommands::new(seed, Shape::Narrow);
@@ -231,7 +231,7 @@ fn delete(key: impl Into<Bytes>) -> Request {
     Request::DeleteRange(DeleteRangeRequest { key: key.into(), ..DeleteRangeRequest::default() })
 }
 
-/// Says how to repeat a run that fails.
+/// Prints how to repeat a run that fails.
 struct PrintSeed(u64);
 
 impl Drop for PrintSeed {

@@ -1,4 +1,4 @@
-//! A little language for tests of semantics: one statement in a line, one answer in a line.
+//! A little language for tests of semantics: one statement in a line, one response in a line.
 //!
 //! ```text
 //! put a 1 [lease=7] [prev] [ignore_value] [ignore_lease]    -> @2 [prev a=1]
@@ -34,8 +34,8 @@ use metastore_store::{
 /// Term of every command.
 const TERM: u64 = 5;
 
-/// Runs the statements on a fresh store and compares the answers, line by line. Each statement is
-/// committed, and all garbage collected only where the script says so.
+/// Runs the statements on a fresh store and compares the responses, line by line. Each statement is
+/// committed, and all garbage collected only where the script asks for it.
 pub fn check(script: &str) {
     let engine = Arc::new(MemoryEngine::new());
     let (applier, reader) = open(engine, StoreOptions::default()).expect("it is empty");

@@ -1,8 +1,8 @@
 //! The one table of metrics: names, types, labels, help texts and handles.
 //!
 //! Names, types, labels and buckets of everything that does not begin with `metastore_` are etcd 3.7's,
-//! because dashboards and alerts are written for them. The help texts are our own: they say what the
-//! number means here, its unit, and what to do with it.
+//! because dashboards and alerts are written for them. The help texts are our own: they describe what
+//! the number means here, its unit, and what to do with it.
 
 use prometheus::{
     Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry,
