@@ -817,6 +817,12 @@ fn members_far_apart_with_slow_disks_elect_a_leader() {
     simulate(metastore_tests::seed(), Plan { weather: Some(Weather::WORST), ..FAULTS });
 }
 
+/// With this seed, the leader most often removes itself while it receives nothing, and one of its two followers is removed next.
+#[test]
+fn a_leader_ends_that_has_missed_the_commit_of_its_own_removal() {
+    simulate(1573, FAULTS);
+}
+
 /// A connection and a vote together take longer than a vote may.
 #[test]
 fn members_far_apart_elect_a_leader_over_new_connections() {

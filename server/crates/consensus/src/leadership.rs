@@ -302,14 +302,14 @@ impl Leadership {
             own_term.log_ends = [before, end];
             own_term.log_end_noted = Some(now);
         }
-        let own = data.replication.as_ref();
-        let own = own.and_then(|all| all.get(&self.member).copied().flatten());
-        let own = own.map(position);
-        own_term.disk_lags = match own_term.disk_lags {
-            _ if own >= data.cluster_committed.map(position) => None,
-            Some((before, since)) if before == own => Some((before, since)),
-            _ => Some((own, now)),
-        };
+        // openraft does not report the log of a leader that is removing itself.
+        let own = data.replication.as_ref().and_then(|all| all.get(&self.member));
+        let own = own.map(|own| own.map(position));
+        let lagging = own.filter(|own| *own < data.cluster_committed.map(position));
+        own_term.disk_lags = lagging.map(|own| match own_term.disk_lags {
+            Some((before, since)) if before == own => (own, since),
+            _ => (own, now),
+        });
         let Some(heartbeat) = &data.heartbeat else {
             return;
         };

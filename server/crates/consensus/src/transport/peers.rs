@@ -55,10 +55,8 @@ impl Link {
         timeout: Duration,
     ) -> Result<Bytes, PeerError> {
         let result = self.control.call(method, body, timeout).await;
-        match &result {
-            Err(PeerError::TimedOut) => self.control.reset(),
-            Err(PeerError::Removed) => self.dialer.handler.removed(),
-            _ => {}
+        if let Err(PeerError::TimedOut) = &result {
+            self.control.reset();
         }
         result
     }

@@ -19,6 +19,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 use super::dialer::{Connection, Dialer};
 use super::frame::{FrameReader, FrameWriter, wait_reporting};
 use crate::error::PeerError;
+use crate::peers::PeerHandler;
 
 /// Bytes that are collected into one write.
 const WRITE_BYTES: usize = 256 * 1024;
@@ -120,7 +121,9 @@ impl Client {
         let Connection { reader, mut writer } = connection;
         let pending: Pending = Arc::default();
         let received = Arc::new(AtomicU64::new(0));
-        let mut answers = tokio::spawn(read_answers(reader, pending.clone(), received.clone()));
+        let handler = self.dialer.handler.clone();
+        let answers = read_answers(reader, pending.clone(), received.clone(), handler);
+        let mut answers = tokio::spawn(answers);
         let mut liveness = Liveness::default();
         let period = self.dialer.answer_timeout(self.member);
         let mut interval = tokio::time::interval_at(Instant::now() + period, period);
@@ -235,7 +238,12 @@ fn enqueue(writer: &mut FrameWriter, pending: &Pending, next_id: &mut u64, call:
     pending.insert(*next_id, call.answer);
 }
 
-async fn read_answers(mut reader: FrameReader, pending: Pending, received: Arc<AtomicU64>) {
+async fn read_answers(
+    mut reader: FrameReader,
+    pending: Pending,
+    received: Arc<AtomicU64>,
+    handler: Arc<dyn PeerHandler>,
+) {
     let note_received = || {
         received.fetch_add(1, Ordering::Relaxed);
     };
@@ -249,7 +257,10 @@ async fn read_answers(mut reader: FrameReader, pending: Pending, received: Arc<A
             Some(Outcome::Body(body)) => Ok(body),
             None => Ok(Bytes::new()),
             Some(Outcome::Error(text)) => Err(PeerError::Remote(text)),
-            Some(Outcome::Removed(_)) => Err(PeerError::Removed),
+            Some(Outcome::Removed(_)) => {
+                handler.removed();
+                Err(PeerError::Removed)
+            }
         };
         // The caller may have given up.
         let _ = waiting.send(result);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use metastore_consensus::{ChangeError, ConsensusOptions, MembershipChange, ReadIndexError};
 
-use super::cluster::{Cluster, eventually, in_time, test_options};
+use super::cluster::{Cluster, ECHO, PATIENCE, eventually, in_time, test_options};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_of_one_grows_to_three_by_learners() {
@@ -87,6 +87,18 @@ async fn a_removed_voter_is_told() {
     .await;
     cluster.consensus(leader).propose(Bytes::from_static(b"on")).await.unwrap();
     assert!(!*cluster.member(leader).handler_calls.removed.lock());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_removed_member_is_told_on_a_connection_that_is_older_than_its_removal() {
+    let cluster = Cluster::of(3, test_options()).await;
+    let leader = cluster.leader().await;
+    let removed = leader % 3 + 1;
+    let call = || cluster.consensus(removed).call_peer(leader, ECHO, Bytes::new(), PATIENCE);
+    call().await.unwrap();
+    cluster.change(leader, MembershipChange::Remove(removed)).await.unwrap();
+    call().await.unwrap_err();
+    assert!(*cluster.member(removed).handler_calls.removed.lock());
 }
 
 #[tokio::test(flavor = "multi_thread")]
