@@ -126,7 +126,7 @@ pub(crate) fn raft_config(options: &ConsensusOptions) -> Result<Config, StartErr
 /// no member leads, the first time is shorter.
 ///
 /// An election takes two round trips and two syncs. If several terms pass without a leader, the elections may need more time, so
-/// each further term adds 1/2 E.
+/// each further term adds 1/2 E to E. That part is random, too: members split the votes if they begin within one way of a message.
 async fn replace_silent_leader(
     election_timeout: Duration,
     pre_vote: bool,
@@ -141,8 +141,7 @@ async fn replace_silent_leader(
     let mut active_at = Instant::now();
     let mut term_with_leader = leadership.role().term;
     loop {
-        let patience = least + random.random_range(0..=election / 2);
-        let patience = Duration::from_millis(patience);
+        let jitter = random.random_range(0..=election / 2);
         loop {
             let role = leadership.role();
             if role.leads {
@@ -152,7 +151,7 @@ async fn replace_silent_leader(
                 term_with_leader = role.term;
             }
             let failed = role.term.saturating_sub(term_with_leader + 1).min(FAILED_ELECTIONS_MAX);
-            let patience = patience + Duration::from_millis(failed * election / 2);
+            let patience = Duration::from_millis(least + jitter + failed * (election / 2 + jitter));
             let heard = contact.silence().into_iter().chain(contact.since_vote());
             let silence = heard.fold(active_at.elapsed(), Duration::min);
             let left = patience.saturating_sub(silence);

@@ -327,6 +327,21 @@ async fn a_leader_far_from_the_others_takes_writes_after_a_silence() {
     }
 }
 
+/// Members that stand for election within the time that a vote is on its way split the votes.
+#[tokio::test(start_paused = true)]
+async fn members_far_from_each_other_do_not_split_their_votes_again_and_again() {
+    for seed in 0..20 {
+        let directory = tempfile::tempdir().unwrap();
+        let pipes = Arc::new(Pipes { latency: Duration::from_millis(400), ..Pipes::default() });
+        let members = start_three(directory.path(), &pipes, &Arc::default(), seed).await;
+        let term = members[&agreed_leader(&members).await].0.term();
+        assert!(term < 8, "term {term}; random_seed = {seed}");
+        for (consensus, _) in members.values() {
+            consensus.shutdown().await;
+        }
+    }
+}
+
 /// How long three members are without a leader after theirs has stopped. `is_refusing`: its address refuses connections,
 /// as after the end of a process.
 async fn outage(seed: u64, is_refusing: bool, latency: Duration) -> Duration {
