@@ -144,7 +144,7 @@ impl Endpoint {
         request: Request<Body>,
         is_whole: bool,
     ) -> Result<Response<Body>, Status> {
-        let is_renewal = is_whole && request.uri().path() == rpc::LEASE_KEEP_ALIVE.path();
+        let is_renewal = is_renewal(&request, is_whole);
         let sent = self.connection.send(request).await;
         let response = sent.map_err(Status::unavailable)?;
         self.has_failed.store(false, Ordering::Relaxed);
@@ -184,21 +184,35 @@ impl Endpoint {
         messages: &Messages,
         goes_on: bool,
     ) -> Result<Response<Body>, Status> {
+        let is_renewal = is_renewal(&request, is_whole);
         let answer = self.answer(request, is_whole);
         let Some(patience) = patience else {
             return answer.await;
         };
         tokio::pin!(answer);
-        if let Some(answer) = while_receiving(patience, || self.received_bytes(), &mut answer).await
-        {
+        let before = self.received_bytes();
+        let in_time = match is_renewal {
+            // The lease would expire while its renewal waits behind large responses.
+            true => tokio::time::timeout(patience, &mut answer).await.ok(),
+            false => while_receiving(patience, || self.received_bytes(), &mut answer).await,
+        };
+        if let Some(answer) = in_time {
             return answer;
         }
-        self.note_failure();
+        // The watches of an endpoint that is only busy must go on.
+        if !is_renewal || self.received_bytes() - before < PROGRESS_BYTES_MIN {
+            self.note_failure();
+        }
         match messages.recall() || goes_on {
             true => Err(Status::unavailable(format!("{} does not answer", self.name))),
             false => answer.await,
         }
     }
+}
+
+/// Returns whether the request is one renewal of a lease, and not a stream of them.
+fn is_renewal(request: &Request<Body>, is_whole: bool) -> bool {
+    is_whole && request.uri().path() == rpc::LEASE_KEEP_ALIVE.path()
 }
 
 /// A request of gRPC.

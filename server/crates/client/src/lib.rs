@@ -612,17 +612,25 @@ mod tests {
 
     /// Starts a member that reads each request and then does what `play` says. Returns its endpoint.
     async fn member(play: Play) -> String {
+        serve(move |request| async move {
+            let (parts, body) = request.into_parts();
+            body.collect().await.expect("a request");
+            play(&parts).map(response).ok_or_else(|| io::Error::other("lost"))
+        })
+        .await
+    }
+
+    /// Starts a server of HTTP/2. Returns its endpoint.
+    async fn serve<F>(respond: impl Fn(Request<Incoming>) -> F + Copy + Send + 'static) -> String
+    where
+        F: Future<Output = io::Result<Response<Body>>> + Send + 'static,
+    {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let endpoint = listener.local_addr().expect("an address").to_string();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let service = service_fn(move |request: Request<Incoming>| async move {
-                    let (parts, body) = request.into_parts();
-                    body.collect().await.expect("a request");
-                    play(&parts).map(response).ok_or_else(|| io::Error::other("lost"))
-                });
                 let http = http2::Builder::new(TokioExecutor::new());
-                tokio::spawn(http.serve_connection(TokioIo::new(stream), service));
+                tokio::spawn(http.serve_connection(TokioIo::new(stream), service_fn(respond)));
             }
         });
         endpoint
@@ -711,6 +719,30 @@ mod tests {
         });
         let answer = call(&[&member.await, &CLOSED.to_owned()], &rpc::RANGE).await;
         assert!(answer.is_ok(), "{answer:?}");
+    }
+
+    #[tokio::test]
+    async fn a_renewal_does_not_wait_for_an_endpoint_that_sends_much() {
+        let busy = serve(|request| async move {
+            if request.uri().path() != rpc::WATCH.path() {
+                return std::future::pending().await;
+            }
+            let events = || Ok::<_, Infallible>(Frame::data(Bytes::from(vec![0; 64 * 1024])));
+            Ok(Response::new(Body::new(StreamBody::new(stream::repeat_with(events)))))
+        });
+        let idle = serve(|_| async {
+            let renewed = frame::encode(&LeaseKeepAliveResponse { id: 7, ..Default::default() });
+            Ok(Response::new(Body::new(Full::new(renewed))))
+        });
+        let options = DialOptions { takes_turns: false, ..DialOptions::default() };
+        let cluster = Cluster::new(&[busy.await, idle.await], options).expect("endpoints");
+        let watch = cluster.stream(rpc::WATCH.path(), &HeaderMap::new(), Body::empty()).await;
+        let mut events = watch.expect("a watch").into_body();
+        tokio::spawn(async move { while events.frame().await.is_some() {} });
+        let renewal = cluster.renew_lease(7, Duration::from_secs(1));
+        let renewed = tokio::time::timeout(Duration::from_secs(30), renewal).await;
+        assert_eq!(renewed.expect("the renewal ends").expect("it succeeds").id, 7);
+        assert!(!cluster.0.endpoints.load()[0].has_failed.load(Ordering::Relaxed));
     }
 
     #[tokio::test]
