@@ -27,11 +27,14 @@ const CAUGHT_UP_PERCENT: u64 = 90;
 /// `learnerStuckAfter`, where its text is no duration.
 const LEARNER_STUCK_AFTER: Duration = Duration::from_secs(3600);
 /// Reasons of Kubernetes for a container that cannot start. That of a new member could not, either.
-const NEVER_STARTED: [&str; 5] = [
+const NEVER_STARTED: [&str; 8] = [
     "ErrImagePull",
     "ImagePullBackOff",
     "ErrImageNeverPull",
     "InvalidImageName",
+    "ImageInspectError",
+    "RegistryUnavailable",
+    "SignatureValidationFailed",
     "CreateContainerConfigError",
 ];
 /// A kubelet reports within seconds that it has a Pod, or that the Pod has ended.

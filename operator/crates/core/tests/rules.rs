@@ -978,10 +978,12 @@ fn no_volume_is_given_up_because_a_pod_cannot_start() {
     let (spec, mut seen) = healthy(3);
     fail(&mut seen, 3);
     unhealthy_for(&mut seen, "m3", 3600);
-    let pod = seen.members[2].pod.as_mut().unwrap();
-    pod.waiting_reason = Some("ErrImagePull: not found".into());
-    let decision = decide(&spec, &seen, now());
-    assert!(is_wait(&decision), "{decision:?}");
+    for reason in ["ErrImagePull", "RegistryUnavailable", "SignatureValidationFailed"] {
+        let pod = seen.members[2].pod.as_mut().unwrap();
+        pod.waiting_reason = Some(format!("{reason}: metastore:0.1.0"));
+        let decision = decide(&spec, &seen, now());
+        assert!(is_wait(&decision), "{reason}: {decision:?}");
+    }
     seen.members[2].pod = None;
     seen.members[2].refusal = Some("pods \"m3-0\" is forbidden: exceeded quota".into());
     let decision = decide(&spec, &seen, now());
