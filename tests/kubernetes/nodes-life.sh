@@ -140,8 +140,6 @@ refused() {
     kubectl delete msc again --timeout="${limit_seconds}s"
 }
 step "no backup takes the place of data that was kept" refused
-kill "$object_store"
-object_store=
 
 # --- the operator's own Pod goes, the other one takes over
 leading=$(leading_operator)

@@ -283,6 +283,17 @@ done
 
 # --- and all of it goes away
 step "clusters are deleted" kubectl delete msc --all --timeout=120s
+# Its finalizer needs the operator when the other kinds are gone.
+last_cluster() {
+    kubectl apply -f - <<YAML
+apiVersion: metastore.io/v1alpha1
+kind: MetaStoreCluster
+metadata: {name: last}
+spec: {replicas: 1, storage: {size: 1Gi}, resources: $resources, deletion: {policy: Delete}}
+YAML
+    eventually "it serves" settled last 1
+}
+step "one more cluster, which takes its data with it" last_cluster
 [ "$(wc -l <"$audit")" -gt 100 ] || die "the audit log knows no calls of the operator"
 # Admission forbids things, too, such as a volume that its class does not let grow.
 if grep '"authorization.k8s.io/decision":"forbid"' "$audit" >&2; then die "the role of the chart is too small"; fi

@@ -2,7 +2,7 @@
 
 use jiff::Timestamp;
 use kube::ResourceExt;
-use kube::api::{Api, ListParams};
+use kube::api::Api;
 use metastore_operator_api::{
     JobPhase, LocalReference, MetaStoreBackup, MetaStoreBackupSchedule, RestoreSource, names,
 };
@@ -11,6 +11,7 @@ use metastore_operator_core::schedule::Schedule;
 use metastore_operator_resources::{Cluster, SeedRestore};
 
 use crate::context::Context;
+use crate::kubernetes::list_if_defined;
 
 pub(crate) async fn observe(
     context: &Context,
@@ -20,14 +21,12 @@ pub(crate) async fn observe(
     let schedules: Api<MetaStoreBackupSchedule> =
         Api::namespaced(context.client.clone(), cluster.namespace);
     let backups: Api<MetaStoreBackup> = Api::namespaced(context.client.clone(), cluster.namespace);
-    let schedules: Vec<_> = schedules
-        .list(&ListParams::default())
+    let schedules: Vec<_> = list_if_defined(&schedules)
         .await?
         .into_iter()
         .filter(|s| s.spec.cluster_ref.name == cluster.name && !s.spec.suspend)
         .collect();
-    let backups = backups
-        .list(&ListParams::default())
+    let backups = list_if_defined(&backups)
         .await?
         .into_iter()
         .filter(|backup| backup.spec.cluster_ref.name == cluster.name)

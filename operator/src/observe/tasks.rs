@@ -1,7 +1,7 @@
 //! Tasks that are not finished, and the restore in place that one of them may ask for.
 
 use kube::ResourceExt;
-use kube::api::{Api, ListParams};
+use kube::api::Api;
 use metastore_operator_api::{JobPhase, MetaStoreBackup, MetaStoreTask, conditions};
 use metastore_operator_core::{
     Identity, JobPurpose, JobReport, JobState, RestoreObservation, TaskObservation,
@@ -11,15 +11,14 @@ use metastore_operator_resources::{Cluster, claim};
 use super::backups::artifact;
 use crate::context::Context;
 use crate::job_state::job_state;
-use crate::kubernetes::{refusal, uid_of};
+use crate::kubernetes::{list_if_defined, refusal, uid_of};
 
 pub(crate) async fn observe(
     context: &Context,
     cluster: &Cluster<'_>,
 ) -> kube::Result<Vec<TaskObservation>> {
     let api: Api<MetaStoreTask> = Api::namespaced(context.client.clone(), cluster.namespace);
-    let mut tasks: Vec<_> = api
-        .list(&ListParams::default())
+    let mut tasks: Vec<_> = list_if_defined(&api)
         .await?
         .into_iter()
         .filter(|task| task.spec.cluster_ref.name == cluster.name)

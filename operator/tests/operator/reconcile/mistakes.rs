@@ -463,6 +463,13 @@ async fn a_password_that_somebody_removed_from_its_secret_comes_back() {
     assert_eq!(password(&stage, "c-root"), before);
 }
 
+fn delete_with_data(world: &mut World) {
+    spec(world)["deletion"] = json!({"policy": "Delete"});
+    let metadata = &mut world.at("metastoreclusters/c")["metadata"];
+    metadata["finalizers"] = json!(["metastore.io/delete-data"]);
+    metadata["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
+}
+
 /// An authority of cert-manager is often called so.
 #[tokio::test]
 async fn only_secrets_of_the_operator_go_with_the_data() {
@@ -471,15 +478,24 @@ async fn only_secrets_of_the_operator_go_with_the_data() {
         let mut world = stage.server.world.lock();
         let own = json!({"metadata": {"name": "c-ca"}, "data": {"tls.key": "eA=="}});
         world.objects.insert("secrets/c-ca".to_owned(), own);
-        spec(&mut world)["deletion"] = json!({"policy": "Delete"});
-        let metadata = &mut world.at("metastoreclusters/c")["metadata"];
-        metadata["finalizers"] = json!(["metastore.io/delete-data"]);
-        metadata["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
+        delete_with_data(&mut world);
     }
     stage.settle().await;
     assert_eq!(stage.paths("persistentvolumeclaims"), Vec::<String>::new());
     assert!(stage.get("secrets/c-root").is_null());
     assert_eq!(stage.get("secrets/c-ca")["data"]["tls.key"], "eA==");
+}
+
+/// The definitions are uninstalled together, and those without objects go first.
+#[tokio::test]
+async fn a_cluster_is_deleted_after_the_other_kinds_are_gone() {
+    for kind in ["/metastoretasks", "/metastorebackup"] {
+        let stage = grown().await;
+        stage.server.weather.lock().grudge = Some(("GET", kind, 404));
+        delete_with_data(&mut stage.server.world.lock());
+        stage.settle().await;
+        assert_eq!(stage.paths("persistentvolumeclaims"), Vec::<String>::new());
+    }
 }
 
 /// `kubectl delete --cascade=orphan`, and the object is made anew.
