@@ -119,15 +119,14 @@ pub async fn pass(object: &MetaStoreCluster, context: &Context) -> anyhow::Resul
     let outcome = applier.apply(&decision.action).await;
     let action = &decision.action;
     match &outcome {
-        Ok(_) => context.refusals.lock().end(&full_name, action),
+        Ok(true) => context.refusals.lock().end(&full_name, action),
         Err(error) if is_lasting_refusal(action, error) => {
             context.refusals.lock().note(&full_name, action, true);
         }
-        // A webhook may be down. Members need neither of these actions.
-        Err(_) if matches!(action, Action::ApplyStaticObjects | Action::GrowClaim { .. }) => {
+        Err(_) if action.pauses_after_failure() => {
             context.refusals.lock().note(&full_name, action, false);
         }
-        Err(_) => {}
+        Ok(false) | Err(_) => {}
     }
     let goes_on = matches!(outcome, Ok(false));
     if !goes_on {

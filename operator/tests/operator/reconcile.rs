@@ -58,6 +58,8 @@ struct World {
     has_sidecars: bool,
     /// Members take for ever to respond to this call.
     slow_method: Option<&'static str>,
+    /// Members fail at this call.
+    broken_method: Option<&'static str>,
 }
 
 /// Of which of the changes an operator dies, before it learns that it was made. A death after a call that changed

@@ -218,6 +218,24 @@ impl Action {
 }
 
 impl Action {
+    /// Returns whether each failure doubles the pause before the next try. Members need none of these actions to serve. A webhook may
+    /// refuse the first two, and the others are much work for a member.
+    pub fn pauses_after_failure(&self) -> bool {
+        matches!(
+            self,
+            Self::ApplyStaticObjects
+                | Self::GrowClaim { .. }
+                | Self::CompactForSpace { .. }
+                | Self::Defragment { .. }
+                | Self::Task {
+                    step: TaskStep::Defragment(_)
+                        | TaskStep::Compact(_)
+                        | TaskStep::VerifyConsistency,
+                    ..
+                }
+        )
+    }
+
     /// Whether it removes something, and so needs a fresh proof that this operator is the leader.
     pub fn is_destructive(&self) -> bool {
         match self {

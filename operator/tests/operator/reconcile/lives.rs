@@ -380,9 +380,8 @@ async fn an_api_server_in_bad_weather_loses_nothing() {
     }
 }
 
-/// A defragmentation may take longer than any pass. Its member is asked once, and the operator manages the cluster meanwhile.
-#[tokio::test]
-async fn long_work_is_begun_once_and_looked_at() {
+/// A cluster with a task to defragment it.
+async fn with_defragmentation() -> Stage {
     let stage = grown().await;
     let task = json!({
         "apiVersion": "metastore.io/v1alpha1",
@@ -390,11 +389,28 @@ async fn long_work_is_begun_once_and_looked_at() {
         "metadata": {"name": "defrag", "namespace": "n", "generation": 1},
         "spec": {"clusterRef": {"name": "c"}, "defrag": {}},
     });
-    {
-        let mut world = stage.server.world.lock();
-        world.objects.insert("metastoretasks/defrag".to_owned(), task);
-        world.slow_method = Some("Defragment");
+    stage.server.world.lock().objects.insert("metastoretasks/defrag".to_owned(), task);
+    stage
+}
+
+#[tokio::test]
+async fn long_work_that_fails_is_tried_less_and_less_often() {
+    let stage = with_defragmentation().await;
+    stage.server.world.lock().broken_method = Some("Defragment");
+    let mut failures = 0;
+    for _ in 0..20 {
+        failures += u32::from(stage.try_pass().await.unwrap().is_err());
     }
+    assert!((2..=4).contains(&failures), "{failures}");
+    let conditions = stage.get("metastoreclusters/c")["status"]["conditions"].to_string();
+    assert!(conditions.contains("the disk fails"), "{conditions}");
+}
+
+/// A defragmentation may take longer than any pass. Its member is asked once, and the operator manages the cluster meanwhile.
+#[tokio::test]
+async fn long_work_is_begun_once_and_looked_at() {
+    let stage = with_defragmentation().await;
+    stage.server.world.lock().slow_method = Some("Defragment");
     for _ in 0..5 {
         assert!(stage.pass().await);
     }

@@ -155,6 +155,9 @@ async fn serve(
         if !world.running.values().any(|m| m.id == id && m.address == address) {
             return refused((Code::Unavailable, "it has ended"));
         }
+        if world.broken_method == Some(method.as_str()) {
+            return refused((Code::Internal, "the disk fails"));
+        }
         let before = world.facts.clone();
         // Five bytes of gRPC are before the message.
         let answer = world.answer(id, &method, &body[5..], token.as_ref());
