@@ -88,7 +88,7 @@ YAML
     eventually "the operator requests certificates" is 2 eval 'kubectl get certificates.cert-manager.io -o name | wc -l'
     eventually "there is a monitor" kubectl get podmonitor managed
     # The API server drops fields that a kind does not have. The operator would write them again and again.
-    eventually "only cert-manager is missing" eval 'kubectl metastore plan managed | grep "the certificates are not there yet"'
+    eventually "only cert-manager is missing" eval 'kubectl metastore plan managed | grep "the certificates have not been issued yet"'
     kubectl delete msc managed --timeout="${limit_seconds}s"
 }
 step "the kinds of cert-manager and of the Prometheus operator fit" other_kinds

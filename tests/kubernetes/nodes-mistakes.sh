@@ -44,12 +44,12 @@ shop_opens() {
 }
 step "a cluster with TLS, users and backups" shop_opens
 
-# From here on the operator is killed after each of its writes. Its lease and events are none of its work.
+# From here on the operator is killed after each of its writes. Its lease, events and dry runs are none of its work.
 kill_operators() {
     local line
     tail --follow=name --lines=0 "$audit" |
         grep --line-buffered -E '"verb":"(create|update|patch|delete)"' |
-        grep --line-buffered -vE '"resource":"(leases|events)"' |
+        grep --line-buffered -vE '"resource":"(leases|events)"|dryRun=' |
         while read -r line; do
             kill_operator
             # What it wrote meanwhile has been its end already.
@@ -90,7 +90,8 @@ step "a tool that prunes deletes no data" pruned
 
 # The runbook "Only the volumes are left".
 only_volumes() {
-    local before
+    # A dozen actions, and another operator for each.
+    local before limit_seconds=$((3 * limit_seconds))
     before=$(claims shop)
     kubectl delete msc shop --timeout=60s
     kubectl delete configmap,secret -l metastore.io/cluster=shop
@@ -103,7 +104,7 @@ step "volumes alone bring a cluster back" only_volumes
 
 # The commands of the guide, "Keys were deleted" and "Everything is lost".
 goes_back() {
-    kubectl metastore restore "$(last_backup default)" --in-place --accept-data-loss "$(field msc shop '{.status.clusterID}')"
+    timeout $((3 * limit_seconds)) kubectl metastore restore "$(last_backup default)" --in-place --accept-data-loss "$(field msc shop '{.status.clusterID}')"
     eventually "three members serve the backup" settled shop 3
     is kept value shop precious
 }
