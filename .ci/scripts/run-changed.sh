@@ -3,7 +3,11 @@
 # cargo calls it in the folder of the program's package, with these inputs in METASTORE_TEST_INPUTS.
 set -euo pipefail
 
-# These tests start the programs of other packages, and read the source.
+if [[ ${1##*/} == members-* ]]; then
+    echo "test: these run beside the others, and their results come last"
+    exit
+fi
+# These tests use the programs of other packages, and read the source.
 [[ $PWD != */tests ]] || exec "$@"
 
 passed=$1.passed

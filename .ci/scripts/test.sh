@@ -48,8 +48,13 @@ run_own() {
         git ls-files -z --cached --others --exclude-standard -- ':!*.rs' | xargs -0 sha1sum | sha1sum) ||
         METASTORE_TEST_INPUTS=$(date +%N)
     export METASTORE_TEST_INPUTS
-    cargo test --workspace --tests --no-fail-fast \
-        --config "target.'cfg(all())'.runner = '$PWD/.ci/scripts/run-changed.sh'"
+    local log=${CARGO_TARGET_DIR:-target}/members.log status=0
+    # The tests with members take longest, and run beside all others. As a pipeline, both end with Ctrl-C.
+    cargo test --workspace --test members --no-fail-fast >"$log" 2>&1 |
+        cargo test --workspace --tests --no-fail-fast \
+            --config "target.'cfg(all())'.runner = '$PWD/.ci/scripts/run-changed.sh'" || status=$?
+    cat "$log"
+    return "$status"
 }
 
 # Tests with real members wait much more than they compute.
