@@ -19,7 +19,7 @@ use metastore_data_directory::members::Directory;
 use metastore_keyspace::State;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::internal::command::Request;
-use metastore_proto::internal::{Command, MemberRecord, MembershipCommand};
+use metastore_proto::internal::{Command, MemberRecord, MembershipCommand, takeover_step};
 use metastore_proto::version::METASTORE_VERSION;
 use metastore_replication::PendingAnswers;
 use metastore_store::engine::{EngineError, SharedEngine, Table};
@@ -78,10 +78,14 @@ fn decode_replicated<M: Message + Default>(bytes: Bytes) -> Result<M, String> {
     if message.encoded_len() == length {
         return Ok(message);
     }
-    Err(format!(
+    Err(needs_newer_version())
+}
+
+fn needs_newer_version() -> String {
+    format!(
         "a newer version wrote it, with fields that version {METASTORE_VERSION} does not support: start this member with the version of \
          its leader"
-    ))
+    )
 }
 
 /// Reads a command of the log.
@@ -91,6 +95,12 @@ fn decode_replicated<M: Message + Default>(bytes: Bytes) -> Result<M, String> {
 pub(crate) fn read_command(bytes: Bytes) -> Result<Command, String> {
     let command: Command = decode_replicated(bytes)?;
     check_keyspace(command.keyspace)?;
+    // prost would read an unknown step as the first one.
+    if let Some(Request::TakeoverStep(step)) = &command.request
+        && !takeover_step::Step::is_valid(step.step)
+    {
+        return Err(needs_newer_version());
+    }
     Ok(command)
 }
 

@@ -546,3 +546,11 @@ async fn a_compaction_is_not_hashed_on_the_remains_that_a_snapshot_brings() {
         thread.join().unwrap();
     }
 }
+
+#[test]
+fn an_unknown_step_of_a_takeover_is_not_read_as_a_known_one() {
+    let step = metastore_proto::internal::TakeoverStep { step: 100, ..Default::default() };
+    let command = Command { request: Some(Request::TakeoverStep(step)), ..Command::default() };
+    let error = read_command(command.encode_to_vec().into()).unwrap_err();
+    assert!(error.contains("a newer version wrote it"), "{error}");
+}
