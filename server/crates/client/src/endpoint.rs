@@ -12,7 +12,7 @@ use metastore_network::channel::Connection;
 use metastore_network::stream::BoxedStream;
 use metastore_network::tls::ClientTls;
 use tokio::net::{TcpStream, UnixStream};
-use tokio_util::io::InspectReader;
+use tokio_util::io::{InspectReader, InspectWriter};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
@@ -22,6 +22,8 @@ use crate::options::DialOptions;
 /// How long sent bytes may stay unacknowledged. A machine that is lost acknowledges none; one whose process only stands still
 /// does.
 const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(5);
+/// Bytes that the kernel takes before it can send them. With more, a large request would count as sent long before it is.
+const UNSENT_BYTES_MAX: u32 = 64 * 1024;
 /// How often an endpoint that did not answer is asked whether it does again.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long it may take to answer that.
@@ -61,6 +63,7 @@ pub struct Endpoint {
     /// Each watch that it sends holds one reference.
     pub watches: Arc<()>,
     received_bytes: Arc<AtomicUsize>,
+    sent_bytes: Arc<AtomicUsize>,
 }
 
 impl Endpoint {
@@ -80,16 +83,17 @@ impl Endpoint {
                 .keep_alive_while_idle(options.pings_while_idle);
         }
         let dialled = target.clone().offering(&["h2"]);
-        let received_bytes = Arc::new(AtomicUsize::new(0));
-        let counter = Arc::clone(&received_bytes);
-        let count = move |bytes: &[u8]| {
-            counter.fetch_add(bytes.len(), Ordering::Relaxed);
-        };
+        let [received_bytes, sent_bytes] = [(); 2].map(|()| Arc::new(AtomicUsize::new(0)));
+        let counts = [received_bytes.clone(), sent_bytes.clone()].map(|counter| {
+            move |bytes: &[u8]| {
+                counter.fetch_add(bytes.len(), Ordering::Relaxed);
+            }
+        });
         let connection = Connection::new(transport, options.dial_timeout, move || {
-            let (target, count) = (dialled.clone(), count.clone());
+            let (target, [count_received, count_sent]) = (dialled.clone(), counts.clone());
             async move {
-                let stream = InspectReader::new(target.connect().await?, count);
-                Ok(Box::new(stream) as BoxedStream)
+                let stream = InspectReader::new(target.connect().await?, count_received);
+                Ok(Box::new(InspectWriter::new(stream, count_sent)) as BoxedStream)
             }
         });
         Ok(Self {
@@ -100,12 +104,18 @@ impl Endpoint {
             is_busy: AtomicBool::new(false),
             watches: Arc::default(),
             received_bytes,
+            sent_bytes,
         })
     }
 
     /// Returns the bytes that all its connections have received.
     pub fn received_bytes(&self) -> usize {
         self.received_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Returns the bytes that all its connections have received and sent.
+    pub fn transferred_bytes(&self) -> usize {
+        self.received_bytes() + self.sent_bytes.load(Ordering::Relaxed)
     }
 
     /// Notes that it does not answer, and asks it until it does.
@@ -294,7 +304,11 @@ impl Target {
                 let stream = TcpStream::connect(&self.address).await?;
                 stream.set_nodelay(true)?;
                 #[cfg(target_os = "linux")]
-                socket2::SockRef::from(&stream).set_tcp_user_timeout(Some(UNACKNOWLEDGED_MAX))?;
+                {
+                    let socket = socket2::SockRef::from(&stream);
+                    socket.set_tcp_user_timeout(Some(UNACKNOWLEDGED_MAX))?;
+                    socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX)?;
+                }
                 Box::new(stream)
             }
         };

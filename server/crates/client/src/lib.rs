@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
 use futures::future::{BoxFuture, FutureExt, OptionFuture};
 use futures::{StreamExt, stream};
@@ -70,6 +70,9 @@ const API_VERSION: &str = "client-api-version";
 /// Headers about the client and its request, which a proxy forwards. All others are about the connection.
 const FORWARDED_HEADERS: [&str; 5] =
     ["token", "authorization", REQUIRE_LEADER, API_VERSION, "grpc-timeout"];
+
+/// An extension of a request, which gets the endpoint that has the request.
+type ChosenEndpoint = Arc<ArcSwapOption<Endpoint>>;
 
 /// The headers of a request that are the cluster's business.
 pub fn forwarded(headers: &HeaderMap) -> HeaderMap {
@@ -288,6 +291,27 @@ impl Cluster {
         while_receiving(timeout, received_bytes, response).await
     }
 
+    /// As [`Self::ask`], for a request that cannot move to another endpoint once it is sent. `None`: a whole `timeout` has passed
+    /// in which next to nothing went to or came from its endpoint.
+    pub async fn write<Q, A>(
+        &self,
+        timeout: Duration,
+        path: &str,
+        message: &Q,
+    ) -> Option<Result<A, Status>>
+    where
+        Q: Message,
+        A: Message + Default,
+    {
+        let chosen = ChosenEndpoint::default();
+        let mut request = request(path, &HeaderMap::new(), one_message(message));
+        request.extensions_mut().insert(chosen.clone());
+        let bytes = || chosen.load().as_ref().map_or(0, |endpoint| endpoint.transferred_bytes());
+        let response = self.only(None, self.0.options.patience, request);
+        let response = while_receiving(timeout, bytes, response).await?;
+        Some(response.and_then(decode))
+    }
+
     /// Renews a lease. An endpoint that does not answer within `patience`, or that of the options, is passed over.
     ///
     /// # Errors
@@ -470,6 +494,9 @@ impl Cluster {
             // A watch at a member without a leader gets no events.
             let requires_leader = path == rpc::WATCH.path() || avoids_leaderless && count > 1;
             for (position, endpoint) in endpoints.into_iter().enumerate() {
+                if let Some(chosen) = parts.extensions.get::<ChosenEndpoint>() {
+                    chosen.store(Some(Arc::clone(&endpoint)));
+                }
                 let mut request = Request::from_parts(parts.clone(), messages.for_next_endpoint());
                 let headers = request.headers_mut();
                 headers.entry(API_VERSION).or_insert(HeaderValue::from_static("3.7"));

@@ -117,11 +117,11 @@ impl SourceCluster {
         rpc: &Rpc,
         request: &Q,
     ) -> Result<A, RequestError> {
-        let answer = self.cluster.ask_at(endpoint, rpc.path(), request);
-        let answer = match rpc.is_repeatable() && endpoint.is_none() {
-            true => self.cluster.while_receiving(patience, answer).await,
-            // The request stays with its endpoint, which may be lost while another one sends much.
-            false => tokio::time::timeout(patience, answer).await.ok(),
+        let ask = || self.cluster.ask_at(endpoint, rpc.path(), request);
+        let answer = match endpoint {
+            Some(_) => tokio::time::timeout(patience, ask()).await.ok(),
+            None if rpc.is_repeatable() => self.cluster.while_receiving(patience, ask()).await,
+            None => self.cluster.write(patience, rpc.path(), request).await,
         };
         let answer = answer.ok_or(EtcdError::Timeout)?;
         answer.map_err(|status| error_of(&status))

@@ -596,6 +596,25 @@ async fn a_large_value_is_followed_over_a_slow_link() {
     .await;
 }
 
+/// Both writes take longer than etcd may be silent.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs programs of others"]
+async fn writes_through_the_copy_succeed_over_a_slow_link() {
+    within(TEST_LIMIT, async {
+        let source = Member::start(Program::Etcd).await;
+        let relay = Relay::start(&source.address(), Link::with_bandwidth(100_000));
+        let endpoints = format!("--follow-endpoints=http://{}", relay.address());
+        let cluster = Cluster::start_with(Program::MetaStore, 1, &[&endpoints]).await;
+        let (etcd, copy) = (source.client(), cluster.members[0].client());
+        copy.put("large", vec![7; 1_200_000]).await.unwrap();
+        assert_equal(&etcd, &copy).await;
+        etcd.put("another", vec![7; 1_200_000]).await.unwrap();
+        copy.put("behind it", "value").await.unwrap();
+        assert_equal(&etcd, &copy).await;
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs programs of others"]
 async fn a_restore_of_etcd_that_only_undoes_a_deletion_is_noticed() {
