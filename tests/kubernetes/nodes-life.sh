@@ -205,6 +205,18 @@ example secure-cluster.yaml >/dev/null
 step "a cluster with TLS and users" kubectl wait --for=condition=AllMembersReady msc/secure --timeout=3m
 secret_put() { in_shell secure metastorectl put secret word; }
 step "root writes with TLS" eventually "root may write" secret_put
+# on_peer_port SECRET: sends a request with the certificate of this Secret to the port between members.
+on_peer_port() {
+    local address
+    address=$(field pod "$(leader secure)-0" '{.status.podIP}')
+    field secret "$1" '{.data.tls\.crt}' | base64 -d >"$work/tls.crt"
+    field secret "$1" '{.data.tls\.key}' | base64 -d >"$work/tls.key"
+    # From the member's own node, which no NetworkPolicy keeps out.
+    "$here/cluster/node-exec.sh" "$(node_of "$(leader secure)-0")" \
+        curl --silent --show-error --fail --max-time 10 --insecure --cert "$work/tls.crt" --key "$work/tls.key" "https://$address:2380/version"
+}
+only_members() { on_peer_port secure-peer-tls && ! on_peer_port secure-client-tls; }
+step "members refuse the certificate of a client" only_members
 step "clients write and read with TLS" start_clients secure-clients https://secure:2379 \
     -cacert=/tls/ca.crt -cert=/tls/tls.crt -key=/tls/tls.key -user=root -password=/root-user/password
 during secure-clients "growing from one to three with TLS" scale secure 3
