@@ -39,8 +39,20 @@ function shown(lines) {
 }
 const unchanged = (text) => text.split("\n").map((line) => [" ", line]);
 
-// `before`: the text that was shown until now.
-export async function showKey(view, key, before) {
+// Shows a key and follows it. After an error it tries again with the next status. `before`: the text that was shown until now.
+export function showKey(view, key, before) {
+  const { signal, tell } = view;
+  const again = () => {
+    tell();
+    showKey(view, key, before);
+  };
+  draw(view, key, before).catch((error) => {
+    tell(error);
+    if (error.status !== 403) document.addEventListener("status", again, { once: true, signal });
+  });
+}
+
+async function draw(view, key, before) {
   const { main, parameters, signal, tell, isReadOnly } = view;
   const found = await store.read(key, 0, signal);
   if (!found) {
@@ -50,7 +62,7 @@ export async function showKey(view, key, before) {
     replace(main, [h("h1", last ? "This key is deleted." : "There is no such key."), h("p.key", key), last && facts([`deleted at revision ${number(last.deleted)}`, at(last.deleted)]),
       !isReadOnly && h("div.tools", h("button.main", { onclick: () => create(key).catch(tell) }, "Create it")), versions]);
     await store.changed(key, { signal, tell, isOne: true, next: BigInt(last ? last.deleted + 1 : 0) });
-    showKey(view, key, "").catch(tell);
+    showKey(view, key, "");
     return;
   }
   await prepare(found.bytes);
@@ -76,8 +88,7 @@ export async function showKey(view, key, before) {
   }
   // The value follows the key, and the lines that changed are marked.
   await store.changed(key, { signal, tell, isOne: true, next: found.now + 1n });
-  // Not awaited: this call would keep its text for as long as the next one runs.
-  showKey(view, key, text).catch(tell);
+  showKey(view, key, text);
 }
 
 // The lines that differ between two versions, in the clearest form that shows a difference.
@@ -110,7 +121,8 @@ async function history({ main, signal, tell, isReadOnly }, key, found, isShown) 
   await prepare(...versions.map(({ bytes }) => bytes));
   const current = found.deleted ? store.MISSING : found;
   const restore = async (version) => {
-    const effect = `This version had ${leaseText(version)}. The key ${current.lease === "0" ? "gets none" : `keeps ${leaseText(current)}`}.`;
+    const warning = isObject(parse(version.bytes)) ? "The API server is not asked, and does not check it. Better use kubectl. " : "";
+    const effect = `${warning}This version had ${leaseText(version)}. The key ${current.lease === "0" ? "gets none" : `keeps ${leaseText(current)}`}.`;
     if (!await ask(`Restore revision ${number(version.revision)}?`, effect, "Restore", null, false, (_, report, closed) => store.change(key, current, version.bytes, report, closed))) return;
     open({ key });
     refresh();

@@ -7,6 +7,8 @@ import * as store from "./store.js";
 import { show as watch } from "./watch.js";
 
 const PAGE = 100;
+// A member returns so many folders at most.
+const FOLDERS_MAX = 1000;
 // A list is read for a fiftieth of the time at most.
 const REST_FACTOR = 50;
 // Folders that have another name in kubectl.
@@ -18,6 +20,7 @@ export async function show({ main, parameters: first, signal, status, tell, isRe
   let sort = first.get("sort") ?? "id";
   let prefix = null;
   let names = [];
+  let shownKey = null;
   // Set while the folder is empty: shows it again.
   let showAgain = null;
   let drawings = 0;
@@ -40,13 +43,14 @@ export async function show({ main, parameters: first, signal, status, tell, isRe
     if (!loaded.has(parent)) loaded.set(parent, await store.folders(parent, signal));
     const folders = loaded.get(parent).toSorted((a, b) => (sort === "id" ? 0 : b[sort] - a[sort]));
     const largest = Math.max(...folders.map(({ bytes }) => bytes), 1);
-    const found = await Promise.all(folders.map(async ({ id, keys, bytes, hasFolders }) => {
+    const found = await Promise.all(folders.map(async ({ id, keys, bytes, isEstimate, hasFolders }) => {
       const isOpen = hasFolders && opened.has(id);
       const name = h("span.name", id.slice(parent.length, -1).replace(/^\/(?=.)/, ""), h("span.soft", " ", ALIASES[id]));
       const row = h("a", { role: "treeitem", id, href: link({ prefix: id }), tabindex: -1, "aria-level": level, "aria-expanded": hasFolders ? String(isOpen) : null, "aria-selected": String(id === prefix), "--level": level },
-        icon("next"), name, number(keys), h("span.share", { "--share": `${(bytes / largest) * 100}%` }, size(bytes)));
+        icon("next"), name, number(keys), h("span.share", { "--share": `${(bytes / largest) * 100}%` }, isEstimate && "≈ ", size(bytes)));
       return [row, isOpen ? await rows(id, level + 1) : []];
     }));
+    if (folders.length === FOLDERS_MAX) found.push(h("p.soft", { role: "treeitem", "aria-level": level }, "Search for further folders."));
     return found.flat(2);
   }
 
@@ -180,6 +184,9 @@ export async function show({ main, parameters: first, signal, status, tell, isRe
     showAgain = null;
     const view = { main: value, parameters, signal: AbortSignal.any([signal, chosen.signal]), tell, isReadOnly };
     const key = parameters.get("key");
+    // The next key may take long, and the buttons of the last one must not stand under its address.
+    if (key !== shownKey) value.replaceChildren();
+    shownKey = key;
     const folder = parameters.get("prefix") ?? folderOf(key ?? "");
     // The part that a narrow screen shows.
     main.dataset.part = key ? "value" : folder || parameters.has("find") ? "names" : "folders";
@@ -195,7 +202,7 @@ export async function show({ main, parameters: first, signal, status, tell, isRe
     if (parameters.has("find")) search.select();
     if (parameters.has("new") && !isReadOnly && !document.querySelector("dialog[open]")) create(parameters.get("new")).catch(tell);
     if (key) {
-      showKey(view, key).catch(tell);
+      showKey(view, key);
       return;
     }
     if (list.hidden) value.replaceChildren();

@@ -14,7 +14,7 @@ const named = (key) => show(fromPercent(key));
 // Folders directly below a prefix, with the number and the size of their keys.
 export async function folders(prefix, signal) {
   const { folders: found } = await get(`folders.json?prefix=${toPercent(parse(prefix))}`, signal);
-  return found.map(({ prefix: id, keys, bytes, has_folders: hasFolders }) => ({ id: named(id), keys, bytes, hasFolders }));
+  return found.map(({ prefix: id, keys, bytes, is_estimate: isEstimate, has_folders: hasFolders }) => ({ id: named(id), keys, bytes, isEstimate, hasFolders }));
 }
 
 // Up to 100 keys with this prefix that contain all words, and how many there are.

@@ -20,7 +20,9 @@ const PLACES_MAX: usize = 64;
 /// Values that are read at once: each may have 1.5 MiB.
 const VALUES_AT_ONCE: usize = 32;
 /// Bytes of values after which the estimate is good enough.
-const SAMPLE_BYTES_MAX: usize = 8 * 1024 * 1024;
+const SAMPLE_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Keys of a folder up to which all names are read to find a folder in it.
+const NAMES_MAX: i64 = 20_000;
 
 /// The keys that begin with the same bytes up to a slash.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,9 +31,11 @@ pub struct Folder {
     pub prefix: Bytes,
     /// Number of keys.
     pub keys: i64,
-    /// Bytes of all values: estimated if the folder has many keys.
+    /// Bytes of all values.
     pub bytes: u64,
-    /// Whether there are folders in it, as far as the values that were read show it.
+    /// Whether `bytes` follows from a sample, because the folder has many keys or bytes.
+    pub is_estimate: bool,
+    /// Whether there are folders in it. In a very large folder, only the sample shows it.
     pub has_folders: bool,
 }
 
@@ -184,7 +188,7 @@ impl Reader {
     fn folder(&self, prefix: Bytes) -> Result<Folder, ReadError> {
         let keys = self.count_below(&prefix)?;
         let places = self.places_in(&range_of(&prefix), keys);
-        let mut folder = Folder { prefix, keys, bytes: 0, has_folders: false };
+        let mut folder = Folder { prefix, keys, bytes: 0, is_estimate: false, has_folders: false };
         let (mut read_keys, mut read_bytes) = (0_u32, 0);
         for place in &places {
             let mut request = RangeRequest {
@@ -209,6 +213,11 @@ impl Reader {
         }
         let average = read_bytes as f64 / f64::from(read_keys.max(1));
         folder.bytes = (average * keys as f64).round() as u64;
+        folder.is_estimate = i64::from(read_keys) < keys;
+        if folder.is_estimate && !folder.has_folders && keys <= NAMES_MAX {
+            let first = self.next_folder(&range_of(&folder.prefix), folder.prefix.len())?;
+            folder.has_folders = first.is_some();
+        }
         Ok(folder)
     }
 

@@ -125,6 +125,7 @@ fn show_folders(folders: Vec<Folder>) -> Value {
             "prefix": key_text::encode(&folder.prefix),
             "keys": folder.keys,
             "bytes": folder.bytes,
+            "is_estimate": folder.is_estimate,
             "has_folders": folder.has_folders,
         })
     });
