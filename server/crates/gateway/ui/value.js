@@ -10,8 +10,9 @@ const HEX_BYTES_MAX = 65536;
 // A form that is so many times longer than the text is not shown.
 const JSON_GROWTH_MAX = 20;
 const SUMMARY_LETTERS_MAX = 160;
-// Fields that change with every other one, and alone when a client reports that it is there.
-export const BOOKKEEPING = /[gG]eneration$|resourceVersion$|(\b|_)time(stamp)?$|Time(stamp)?$/;
+// Whether a change is that of a counter or of a moment. These change with every other field, and alone when a client reports that it is there.
+export const isBookkeeping = ([path, old, next]) => /[gG]eneration$|resourceVersion$/.test(path)
+  || (/((\b|_)t|T)ime(stamp)?$/.test(path) && [old, next].every((value) => /^"?(\d{4}-\d\d|\d{10})/.test(value)));
 // The fields of a longer value are not compared for its summary.
 const SUMMARY_BYTES_MAX = 262144;
 const isNested = (value) => value !== null && typeof value === "object" && !(value instanceof Exact);
@@ -119,8 +120,17 @@ export function forms(bytes) {
 }
 
 function* leaves(value, path = "") {
-  if (!isNested(value)) yield [path, String(value)];
-  else for (const [name, child] of Object.entries(value)) if (name !== "managedFields") yield* leaves(child, `${path}.${Array.isArray(value) ? child?.type ?? child?.name ?? name : name}`);
+  if (!isNested(value)) {
+    yield [path, typeof value === "string" && /^(-?[\d.]+|true|false|null)$/.test(value) ? `"${value}"` : String(value)];
+    return;
+  }
+  const entries = Object.entries(value).filter(([name]) => name !== "managedFields");
+  // The entries of a list have the names in them, if these differ.
+  const names = entries.map(([name, child]) => String(Array.isArray(value) ? child?.type ?? child?.name ?? name : name));
+  const areDistinct = new Set(names).size === names.length;
+  for (const [at, [name, child]] of entries.entries()) yield* leaves(child, `${path}.${areDistinct ? names[at] : name}`);
+  // An empty rule of a NetworkPolicy allows everything.
+  if (!entries.length) yield [path, Array.isArray(value) ? "[]" : "{}"];
 }
 
 const isLarge = (bytes) => bytes?.length > SUMMARY_BYTES_MAX;
@@ -132,7 +142,9 @@ export function changes(before, after) {
   if (!old || !next) return null;
   const [from, to] = [old, next].map((object) => new Map(leaves(object)));
   const isHidden = (path) => next.kind === "Secret" && /^\.data|last-applied/.test(path);
-  return [...new Set([...from.keys(), ...to.keys()])].filter((path) => from.get(path) !== to.get(path))
+  // What was filled or emptied comes last: its fields say more.
+  const isEmpty = (path) => [from, to].some((one) => /^(\[\]|\{\})$/.test(one.get(path)));
+  return [...new Set([...from.keys(), ...to.keys()])].filter((path) => from.get(path) !== to.get(path)).sort((a, b) => isEmpty(a) - isEmpty(b))
     .map((path) => [path, ...[from, to].map((one) => (isHidden(path) && one.has(path) ? "••••" : one.get(path)))]);
 }
 
@@ -145,7 +157,7 @@ export function summary(before, after) {
     return object?.kind === "Secret" ? "" : String(object?.message ?? object?.note ?? (isObject(object) ? "" : asText(after) ?? `${after.length} bytes`)).slice(0, SUMMARY_LETTERS_MAX);
   }
   if (!found.length) return isSame(before, after) ? "the same value again" : "a detail that is not shown here";
-  const [path, old = "nothing", next = "nothing"] = found.find(([name]) => !BOOKKEEPING.test(name)) ?? found[0];
+  const [path, old = "nothing", next = "nothing"] = found.find((change) => !isBookkeeping(change)) ?? found[0];
   return `${path.split(".").slice(-2).filter(Boolean).join(".")}: ${old.slice(0, 40)} → ${next.slice(0, 40)}${found.length > 1 ? `, and ${found.length - 1} more` : ""}`;
 }
 

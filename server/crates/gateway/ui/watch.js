@@ -1,13 +1,16 @@
 // Changes as they happen: what changed, how often, and only those that matter.
 
 import { call } from "./api.js";
-import { typed } from "./bytes.js";
-import { FORBIDDEN, every, folderOf, h, link, number, table, time } from "./elements.js";
+import { isSame, typed } from "./bytes.js";
+import { FORBIDDEN, every, folderOf, h, link, number, steps, table, time } from "./elements.js";
 import { timeOf } from "./recent.js";
 import * as store from "./store.js";
-import { BOOKKEEPING, changes, prepare, summary } from "./value.js";
+import { changes, isBookkeeping, prepare, summary } from "./value.js";
 
+// Rows that are shown. As many hidden ones are kept, for another filter.
 const ROWS_MAX = 300;
+// Changes that are looked at for one painting. A row says how many more came.
+const WAITING_MAX = 1000;
 // Revisions before the view was opened whose changes it shows.
 const EARLIER_REVISIONS = 100;
 const SECONDS = 60;
@@ -16,7 +19,12 @@ const HOLD_MILLISECONDS = 3000;
 const RECENT_MILLISECONDS = 10000;
 const MARKS = { created: "+", changed: "~", deleted: "−", lost: "!" };
 
-const isHeartbeat = ({ before, after }) => (changes(before?.bytes, after.bytes) ?? [[]]).every(([path]) => BOOKKEEPING.test(path));
+function isHeartbeat({ before, after }) {
+  const found = changes(before?.bytes, after.bytes);
+  return found?.length ? found.every(isBookkeeping) : found && isSame(before.bytes, after.bytes);
+}
+
+const gap = (at, text) => Object.assign(h("tr.deleted", h("td.soft", time(at)), h("td.mark", MARKS.lost), h("td", text), h("td"), h("td")), { folder: "" });
 
 // The two folders with most changes.
 function busiest(rows) {
@@ -33,6 +41,7 @@ export async function show({ main, parameters: first, signal, tell }) {
   let isPaused = false;
   let heldUntil = 0;
   let waiting = [];
+  let dropped = 0;
   let state = "Connecting.";
   const counts = Array(SECONDS).fill(0);
   const prefix = h("input.key", { "aria-label": "Prefix", placeholder: "all keys, or /prefix", spellcheck: "false", autocapitalize: "off" });
@@ -42,29 +51,42 @@ export async function show({ main, parameters: first, signal, tell }) {
   const bars = h("svg", { viewBox: `0 0 ${SECONDS * 4} 30`, preserveAspectRatio: "none", "aria-hidden": "true" });
   const list = table("Changes", ["Time", "", "Key", "Change", " Revision"], []);
   const body = list.querySelector("tbody");
+  const hint = steps(["metastorectl put greeting hello"]);
   list.className = "";
   main.append(h("section.changes", h("form.tools", { onsubmit: (event) => { event.preventDefault(); location.hash = `#/watch?prefix=${encodeURIComponent(typed(prefix))}`; } }, rate, prefix, filter, h("label", quiet, "Hide heartbeats"), pause, bars), status, list));
 
-  const matches = ({ words, isQuiet }) => !(isQuiet && quiet.checked) && filter.value.toLowerCase().split(/\s+/).every((word) => (/^-./.test(word) ? !words.includes(word.slice(1)) : words.includes(word)));
+  const matches = ({ words, isQuiet }) => !words || !(isQuiet && quiet.checked) && filter.value.toLowerCase().split(/\s+/).every((word) => (/^-./.test(word) ? !words.includes(word.slice(1)) : words.includes(word)));
   // As it was when the watch began, and not as it is being typed.
   const relative = (key) => key.slice(folderOf(prefix.defaultValue).length);
   function row(event) {
     const { type, key, at, before, after } = event;
-    if (type === "lost") return Object.assign(h("tr.deleted", h("td.soft", time(at)), h("td.mark", MARKS.lost), h("td", "Changes are missing here: their history is compacted."), h("td"), h("td")), { words: "", folder: "" });
+    if (type === "lost") return gap(at, "Changes are missing here: their history is compacted.");
     const text = type === "deleted" ? "" : summary(before?.bytes, after.bytes);
     const name = h("a", { href: link({ key, show: before && type !== "deleted" ? "history" : undefined }) }, h("span.soft", relative(folderOf(key))), key.slice(folderOf(key).length));
     const element = h(`tr.${type}`, h("td.soft", at && time(at)), h("td.mark", { title: type }, MARKS[type]), h("td.key", name), h("td", text), h("td.number.soft", number(after.revision)));
     return Object.assign(element, { words: `${key} ${text}`.toLowerCase(), isQuiet: type === "changed" && isHeartbeat(event), folder: relative(folderOf(key)).split("/", prefix.defaultValue ? 1 : 3).join("/").replace(/\/$/, "") });
   }
+  // Makes rows of the changes that wait, from the newest on, until the list is full.
+  function takeWaiting() {
+    const rows = [];
+    for (let shown = 0; waiting.length && shown < ROWS_MAX; shown += matches(rows.at(-1))) rows.push(row(waiting.pop()));
+    dropped += waiting.splice(0).length;
+    if (dropped) rows.push(gap(Date.now(), `Changes that came too quickly to be shown: ${number(dropped)}. A longer prefix helps.`));
+    dropped = 0;
+    return rows;
+  }
   function paint() {
     const isHeld = isPaused || Date.now() < heldUntil;
-    if (!isHeld) body.prepend(...waiting.splice(0).slice(-ROWS_MAX).map(row).reverse());
-    while (body.childElementCount > ROWS_MAX) body.lastElementChild.remove();
+    if (!isHeld) body.prepend(...takeWaiting());
+    const all = [...body.children];
+    for (const one of all) one.hidden = !matches(one);
+    for (const isHidden of [false, true]) for (const one of all.filter(({ hidden }) => hidden === isHidden).slice(ROWS_MAX)) one.remove();
     const rows = [...body.children];
-    for (const one of rows) one.hidden = !matches(one);
+    if (rows.length || prefix.defaultValue || state === FORBIDDEN) hint.remove();
+    else list.after(hint);
     pause.textContent = isPaused ? "Continue" : "Pause";
     const hidden = rows.filter((one) => one.hidden).length;
-    const text = isHeld ? `Paused. ${number(waiting.length)} changes wait.` : rows.length ? `${busiest(rows)}${hidden ? ` ${hidden} of ${rows.length} are hidden.` : ""}` : state;
+    const text = isHeld ? `Paused. ${number(waiting.length + dropped)} changes wait.` : rows.length ? `${busiest(rows)}${hidden ? ` ${hidden} of ${rows.length} are hidden.` : ""}` : state;
     if (status.textContent !== text) status.textContent = text;
   }
   function toggle() {
@@ -86,7 +108,7 @@ export async function show({ main, parameters: first, signal, tell }) {
   }, { signal });
   every(1000, count, signal);
   // Calm at any rate: the list is painted a few times a second, and waits while the pointer moves on it.
-  every(300, () => { if (waiting.length && !isPaused) paint(); }, signal);
+  every(300, () => { if (waiting.length) paint(); }, signal);
   list.addEventListener("pointermove", () => { heldUntil = Date.now() + HOLD_MILLISECONDS; });
 
   async function follow(ended) {
@@ -105,10 +127,10 @@ export async function show({ main, parameters: first, signal, tell }) {
       // A tab that was hidden gets the changes of that time at once.
       const at = isLost ? Date.now() : found.length && timeOf(Number(found.at(-1).after.revision));
       if (!isLost && found.at(-1)?.after.revision > begin && Date.now() - at < RECENT_MILLISECONDS) counts[SECONDS - 1] += found.length;
-      const events = isLost ? [{ type: "lost", at }] : found.slice(-ROWS_MAX).map((event) => ({ ...event, at: timeOf(Number(event.after.revision)) }));
+      const events = isLost ? [{ type: "lost", at }] : found.slice(-WAITING_MAX).map((event) => ({ ...event, at: timeOf(Number(event.after.revision)) }));
       await prepare(...events.flatMap(({ before, after }) => [before?.bytes, after?.bytes]));
       waiting.push(...events);
-      if (waiting.length > ROWS_MAX) waiting.splice(0, waiting.length - ROWS_MAX);
+      dropped += (isLost ? 0 : found.length - events.length) + waiting.splice(0, waiting.length - WAITING_MAX).length;
       if (!body.childElementCount) paint();
     }
   }
@@ -119,6 +141,7 @@ export async function show({ main, parameters: first, signal, tell }) {
     prefix.value = prefix.defaultValue;
     state = "Connecting.";
     waiting = [];
+    dropped = 0;
     body.replaceChildren();
     follow(AbortSignal.any([signal, watching.signal])).catch(tell);
     count();
