@@ -25,7 +25,7 @@ export const time = (at, hasSeconds = true) => new Date(at).toTimeString().slice
 export const date = (at) => new Date(at).toDateString().replace(/^\w+ (\w+) 0?(\d+).*/, "$2 $1");
 
 export function size(bytes) {
-  const unit = Math.min(4, Math.floor(Math.log2(bytes || 1) / 10));
+  const unit = Math.min(4, Math.floor(Math.log2(Math.max(bytes, 1)) / 10));
   const value = bytes / 1024 ** unit;
   return `${value.toFixed(unit && value < 10 ? 1 : 0)} ${["B", "KiB", "MiB", "GiB", "TiB"][unit]}`;
 }
@@ -119,7 +119,7 @@ export function ask(title, text, action, fields, isDangerous, work) {
     // Enter in a field presses the first button that submits.
     h("footer", h("div.soft", { role: "status" }), action !== "Close" && h("button", { type: "button", onclick: () => dialog.close() }, "Cancel"), h(isDangerous ? "button.danger" : "button.main", { value: "yes" }, action)));
   // Each has its own element: a login may be needed while another dialog has text that is not saved.
-  const dialog = h("dialog", { "aria-label": title }, form);
+  const dialog = h("dialog", { "aria-label": title, oncancel: (event) => { if (form.querySelector("textarea")?.value) event.preventDefault(); } }, form);
   document.body.append(dialog);
   dialog.showModal();
   return new Promise((resolve) => {

@@ -21,9 +21,9 @@ export async function show({ main, signal, tell, isReadOnly }) {
     if (!await ask(`Revoke the lease ${BigInt(id).toString(16)}?`, keys.length ? `This deletes its ${count(keys.length, "key")} at once.` : "It has no keys.", "Revoke", null, true, () => call("lease/revoke", { ID: id }))) return;
     await paint();
   }
-  const row = ({ id, left, granted, keys }) => [keys.length ? h("ul", keys.slice(0, KEYS_SHOWN).map((key) => h("li.key", h("a", { href: link({ key }) }, key))), keys.length > KEYS_SHOWN && h("li.soft", `and ${keys.length - KEYS_SHOWN} more`)) : h("span.soft", "no keys"),
+  const row = ({ id, left, granted, keys }) => [keys.length ? h("ul", keys.slice(0, KEYS_SHOWN).map((key) => h("li.key", h("a", { id: `key ${key}`, href: link({ key }) }, key))), keys.length > KEYS_SHOWN && h("li.soft", `and ${keys.length - KEYS_SHOWN} more`)) : h("span.soft", "no keys"),
     // Clients renew their leases long before. Where so little is left, the client is gone.
-    [bar(left, granted, left < granted / 3), `${duration(left)} of ${duration(granted)}`], h("code", BigInt(id).toString(16)), !isReadOnly && h("button.quiet", { onclick: () => revoke(id, keys).catch(tell) }, "Revoke")];
+    [bar(left, granted, left < granted / 3), `${duration(left)} of ${duration(granted)}`], h("code", BigInt(id).toString(16)), !isReadOnly && h("button.quiet", { id: `lease ${id}`, onclick: () => revoke(id, keys).catch(tell) }, "Revoke")];
   async function paint() {
     const found = await read(signal).catch((error) => { if (error.status !== 403) throw error; });
     if (!found) {
@@ -33,9 +33,11 @@ export async function show({ main, signal, tell, isReadOnly }) {
     const { total, all } = found;
     const keys = all.reduce((sum, lease) => sum + lease.keys.length, 0);
     const headline = total > LEASES_MAX ? `${count(total, "lease")}. These are ${LEASES_MAX} of them.` : all.length ? `${count(all.length, "lease")} ${all.length === 1 ? "keeps" : "keep"} ${count(keys, "key")} alive.` : "There are no leases.";
+    const focused = document.activeElement.id;
     patch(main, [h("h1", headline), h("p", "A client renews its lease as long as it runs. When the lease ends, its keys are deleted."),
       all.length ? table("Leases", ["Keys", "Time left", "Lease", ""], all.map(row)) : steps(["metastorectl lease grant 60", "metastorectl put --lease=ID services/web 10.0.0.7"])]);
+    document.getElementById(focused)?.focus({ preventScroll: true });
   }
   await paint();
-  every(INTERVAL_MILLISECONDS, () => { if (!document.hidden && !main.querySelector(":focus, a:hover, button:hover")) paint().catch(tell); }, signal);
+  every(INTERVAL_MILLISECONDS, () => { if (!document.hidden && !document.querySelector("dialog[open]")) paint().catch(tell); }, signal);
 }

@@ -26,9 +26,11 @@ const RULES = [
   ({ alarms, quota }) => alarms.some(({ type }) => type === "NOSPACE") && ["bad", "The store is full, and writes are refused.", `Its quota is ${size(quota)}. Reads and deletions work.`,
     [["Delete old versions of keys.", work("compact", "Compact the history")], ["See which folders are large.", h("a", { href: "#/keys?sort=bytes" }, "Show folders by size")], ["Allow writes again.", work("alarm", "Disarm the alarm")]]],
   ({ standstill }) => standstill && ["bad", "The copy of the followed cluster stands still.", `Clients of this cluster can neither write nor read current data: ${standstill}`, [["Look at the followed cluster.", command("metastorectl follow status")]]],
-  ({ lost, spare }) => lost.length > 0 && ["warn", `${names(lost)} stopped answering at ${time(lost[0].seen, false)}.`,
+  ({ stopped, spare }) => stopped.length > 0 && ["warn", `${names(stopped)} stopped answering at ${time(stopped[0].seen, false)}.`,
     `The other members serve all clients. ${spare > 0 ? `The cluster survives the loss of ${spare} more.` : "If one more fails, writes stop."}`,
-    [start(lost[0]), ["If its disk or machine is lost, replace the member.", work("remove", "Remove it")]]],
+    [start(stopped[0]), ["If its disk or machine is lost, replace the member.", work("remove", "Remove it")]]],
+  ({ added }) => added.length > 0 && ["warn", `The new member on ${added[0].host} has not started yet.`, "The other members serve all clients.",
+    [["Start it with --initial-cluster-state=existing."], ["If it was added by mistake:", work("remove", "Remove it")]]],
   ({ fullDisks }) => fullDisks.length > 0 && ["warn", `The disk of ${names(fullDisks)} is nearly full: ${size(Math.min(...fullDisks.map(({ free }) => free)))} are free.`,
     "When nothing is free, the member ends.", [["Delete files of other programs there, or enlarge the disk."]]],
   ({ alarms, used, quota }) => !alarms.length && quota && used > quota * 0.9 && ["warn", `The store is ${Math.floor((used / quota) * 100)} % full.`, "When it is full, writes are refused.", [["Delete old versions of keys.", work("compact", "Compact the history")]]],
@@ -52,10 +54,11 @@ function spareOf(members) {
 export function troubles(status) {
   const { members, hasQuorum, isSilent } = status;
   const [lost, up] = [false, true].map((isUp) => members.filter((member) => member.isUp === isUp));
+  const [added, stopped] = [false, true].map((isStarted) => lost.filter((member) => member.isStarted === isStarted));
   const own = up.find(({ id }) => id === status.member);
   const { size: used, quota } = own;
   const fullDisks = up.filter((member) => !hasRoom(member));
-  return RULES.map((rule) => rule({ ...status, lost, up, own, spare: spareOf(members), used, quota, fullDisks })).filter(Boolean).slice(0, hasQuorum && !isSilent ? 3 : 1);
+  return RULES.map((rule) => rule({ ...status, lost, added, stopped, up, own, spare: spareOf(members), used, quota, fullDisks })).filter(Boolean).slice(0, hasQuorum && !isSilent ? 3 : 1);
 }
 
 function verdict(status, isReadOnly) {
@@ -89,17 +92,18 @@ export async function show({ main, signal, status, isReadOnly }) {
   let chosen = null;
   const plots = PLOTS.map(plot);
   const [top, members, span, events, end] = [h("section.verdict", { "aria-live": "polite" }), h("section"), h("h2"), h("ol"), h("div")];
-  const grid = h("div.plots", { tabindex: 0, role: "group", "aria-label": "Measurements. The arrow keys move through time." }, plots.map(({ element }) => element), h("section.events", h("h3", "Events"), events));
+  const grid = h("div.plots", { tabindex: 0, role: "group", "aria-label": "Measurements. Left and right move through time, up and down choose a member." }, plots.map(({ element }) => element), h("section.events", h("h3", "Events"), events));
 
   // Widths are read before anything is written: else the browser computes the layout for each plot.
   let width = 0;
+  let focus = 0;
   function draw() {
     width = plots[0].element.clientWidth;
     const first = begin(status);
     const times = status.times.slice(first);
     const minutes = Math.round((times.at(-1) - times[0]) / 60000);
     const leader = status.members.findIndex(({ role }) => role === "leader");
-    const focus = Math.max(0, status.members.findIndex(({ id }) => id === chosen), chosen ? 0 : leader);
+    focus = Math.max(0, status.members.findIndex(({ id }) => id === chosen), chosen ? 0 : leader);
     span.textContent = at !== null ? `At ${time(times[at])}` : minutes > 1 ? `Last ${minutes} minutes` : "Last minute";
     for (const [index, one] of plots.entries()) one.draw({ ...status, width, first, focus, at, limit: PLOTS[index].base && status.members.find(({ quota }) => quota)?.quota });
     const next = table("Members", ["Member", "Store", " Entries behind", " Disk sync", " Latency", " Runs for"], status.members.map(memberRow));
@@ -115,7 +119,15 @@ export async function show({ main, signal, status, isReadOnly }) {
     move(box ? ((clientX - box.left - LEFT) / (box.width - LEFT)) * last() : null);
   });
   for (const name of ["pointerleave", "blur"]) grid.addEventListener(name, () => move(null));
-  grid.addEventListener("keydown", ({ key }) => { if (/^Arrow(Left|Right)$/.test(key)) move((at ?? last()) + (key === "ArrowLeft" ? -1 : 1)); });
+  grid.addEventListener("keydown", (event) => {
+    const { key } = event;
+    if (/^Arrow(Left|Right)$/.test(key)) move((at ?? last()) + (key === "ArrowLeft" ? -1 : 1));
+    const member = status.members[focus + { ArrowUp: -1, ArrowDown: 1 }[key]];
+    if (!member) return;
+    event.preventDefault();
+    chosen = member.id;
+    draw();
+  });
   members.addEventListener("pointerover", ({ target }) => {
     const row = target.closest("tbody tr");
     if (row) { chosen = status.members[row.rowIndex - 1].id; draw(); }
