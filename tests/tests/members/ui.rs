@@ -306,6 +306,16 @@ async fn the_overview_says_that_members_are_down_and_what_to_do() {
         page.shows("Nothing was written. Try again.").await;
         page.click("Save").await;
         page.shows("later").await;
+
+        // A key that cannot be read does not show the one before, and comes with the quorum.
+        client.put("next", "the next value").await.unwrap();
+        page.shows("next").await;
+        cluster.members[1].kill();
+        page.choose("next").await;
+        page.shows("etcdserver: ").await;
+        page.returns("return document.querySelector('article').textContent", json!("")).await;
+        cluster.members[1].restart().await;
+        page.shows("the next value").await;
         page.close().await;
     })
     .await;
@@ -805,6 +815,103 @@ async fn a_watch_misses_nothing_while_its_member_restarts() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs programs of others"]
+async fn a_watch_hides_heartbeats_and_no_other_change() {
+    if !has_browser() {
+        return;
+    }
+    within(TEST_LIMIT, async {
+        let member = member(&[]).await;
+        let client = member.client();
+        let page = Page::open(&member.endpoint()).await;
+        page.go("#/watch").await;
+        page.shows("metastorectl put greeting hello").await;
+        let changes = [
+            (
+                r#"[{"type":"a","url":"b"},{"type":"a"}]"#,
+                r#"[{"type":"a","url":"c"},{"type":"a"}]"#,
+                "0.url: b → c",
+            ),
+            (r#"{"port":"80"}"#, r#"{"port":80}"#, r#"port: "80" → 80"#),
+            (
+                r#"{"generation":1}"#,
+                r#"{"generation":2,"ingress":[{}]}"#,
+                "ingress.0: nothing → {}",
+            ),
+            (r#"{"waitTime":5}"#, r#"{"waitTime":500}"#, "waitTime: 5 → 500"),
+        ];
+        for (before, after, summary) in changes {
+            client.put(summary.len().to_string(), before).await.unwrap();
+            client.put(summary.len().to_string(), after).await.unwrap();
+            page.shows(summary).await;
+        }
+        let heartbeat = |number| format!(r#"{{"renewTime":"2026-12-25T10:00:00.{number}Z"}}"#);
+        client.put("node", heartbeat(0)).await.unwrap();
+        page.shows("+ node").await;
+        page.click("Pause").await;
+        for number in 1..=400 {
+            client.put("node", heartbeat(number)).await.unwrap();
+        }
+        page.shows("Paused. 400 changes wait.").await;
+        page.click("Continue").await;
+        page.shows("300 of 309 are hidden.").await;
+        page.shows("waitTime: 5 → 500").await;
+        page.close().await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs programs of others"]
+async fn the_tree_marks_sizes_that_are_estimates() {
+    if !has_browser() {
+        return;
+    }
+    within(TEST_LIMIT, async {
+        let member = member(&[]).await;
+        let client = member.client();
+        for number in 0..40 {
+            client
+                .put(format!("few/{number:02}"), vec![0; usize::from(number < 10) << 20])
+                .await
+                .unwrap();
+        }
+        for number in 0..1100 {
+            client.put(format!("many/{number:04}"), "1").await.unwrap();
+        }
+        client.put("many/last/key", "1").await.unwrap();
+        let page = Page::open(&member.endpoint()).await;
+        page.go("#/keys").await;
+        let sizes =
+            "return [...document.querySelectorAll('.share')].map(({textContent}) => textContent)";
+        page.returns(sizes, json!(["10 MiB", "≈ 1.1 KiB"])).await;
+        page.returns("return document.getElementById('many/').ariaExpanded", json!("false")).await;
+        page.close().await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs programs of others"]
+async fn the_overview_says_that_a_new_member_has_not_started() {
+    if !has_browser() {
+        return;
+    }
+    within(TEST_LIMIT, async {
+        let member = member(&[]).await;
+        let page = Page::open(&member.endpoint()).await;
+        page.shows("Write your first key.").await;
+        assert!(!page.text().await.contains("undefined"));
+        let peer_urls = vec!["http://127.0.0.9:1".to_owned()];
+        let learner = pb::MemberAddRequest { peer_ur_ls: peer_urls, is_learner: true };
+        member.client().cluster.member_add(learner).await.unwrap();
+        page.shows("The new member on 127.0.0.9 has not started yet.").await;
+        page.close().await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs programs of others"]
 async fn leases_are_shown_with_their_keys_and_revoked() {
     if !has_browser() {
         return;
@@ -824,6 +931,14 @@ async fn leases_are_shown_with_their_keys_and_revoked() {
         page.answer(&[]).await;
         page.shows("There are no leases.").await;
         assert!(client.get("service/web").await.unwrap().0.is_none());
+
+        // The list goes on while one of its buttons has the focus, which stays there.
+        put_with_lease(&member, "service/web", "", 0xabd).await;
+        page.click("Revoke").await;
+        page.click("Cancel").await;
+        put_with_lease(&member, "service/cache", "", 0xabe).await;
+        page.shows("2 leases keep 2 keys alive.").await;
+        page.returns("return document.activeElement.id", json!(format!("lease {}", 0xabd))).await;
         page.close().await;
     })
     .await;
