@@ -16,7 +16,8 @@ impl Control<'_> {
     fn run(&self, arguments: &[&str]) -> String {
         let endpoints = format!("--endpoints={}", self.member.endpoint());
         let user = self.user.map(|user| format!("--user={user}"));
-        let mut all = vec![endpoints.as_str()];
+        // A busy machine takes seconds to check a password.
+        let mut all = vec![endpoints.as_str(), "--dial-timeout=60s", "--command-timeout=60s"];
         all.extend(user.as_deref());
         all.extend(arguments);
         let output = try_run(&tool("etcdctl"), &all);
