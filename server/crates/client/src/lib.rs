@@ -71,8 +71,8 @@ const API_VERSION: &str = "client-api-version";
 const FORWARDED_HEADERS: [&str; 5] =
     ["token", "authorization", REQUIRE_LEADER, API_VERSION, "grpc-timeout"];
 
-/// An extension of a request, which gets the endpoint that has the request.
-type ChosenEndpoint = Arc<ArcSwapOption<Endpoint>>;
+/// An extension of a request, which gets the endpoint that has the request, and the bytes that it had transferred before.
+type ChosenEndpoint = Arc<ArcSwapOption<(Arc<Endpoint>, usize)>>;
 
 /// The headers of a request that are the cluster's business.
 pub fn forwarded(headers: &HeaderMap) -> HeaderMap {
@@ -306,7 +306,12 @@ impl Cluster {
         let chosen = ChosenEndpoint::default();
         let mut request = request(path, &HeaderMap::new(), one_message(message));
         request.extensions_mut().insert(chosen.clone());
-        let bytes = || chosen.load().as_ref().map_or(0, |endpoint| endpoint.transferred_bytes());
+        let bytes = || {
+            chosen
+                .load()
+                .as_deref()
+                .map_or(0, |(endpoint, before)| endpoint.transferred_bytes() - before)
+        };
         let response = self.only(None, self.0.options.patience, request);
         let response = while_receiving(timeout, bytes, response).await?;
         Some(response.and_then(decode))
@@ -495,7 +500,7 @@ impl Cluster {
             let requires_leader = path == rpc::WATCH.path() || avoids_leaderless && count > 1;
             for (position, endpoint) in endpoints.into_iter().enumerate() {
                 if let Some(chosen) = parts.extensions.get::<ChosenEndpoint>() {
-                    chosen.store(Some(Arc::clone(&endpoint)));
+                    chosen.store(Some(Arc::new((endpoint.clone(), endpoint.transferred_bytes()))));
                 }
                 let mut request = Request::from_parts(parts.clone(), messages.for_next_endpoint());
                 let headers = request.headers_mut();
