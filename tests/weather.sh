@@ -13,7 +13,7 @@ trap 'rm -rf "$figures"' EXIT
 for subject in etcd metastore; do
     echo "weather: measuring $subject" >&2
     METASTORE_TEST_SUBJECT=$subject cargo test --workspace --test members -- \
-        weather:: --include-ignored --nocapture --test-threads=1 >"$figures/log" 2>&1 || true
+        weather:: --skip follow:: --include-ignored --nocapture --test-threads=1 >"$figures/log" 2>&1 || true
     sed -n 's/^weather: //p' "$figures/log" >"$figures/$subject"
     # Tests that failed, and why.
     grep -A 1 ' panicked at ' "$figures/log" | cut -c 1-300 >&2 || true
