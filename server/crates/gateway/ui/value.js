@@ -142,7 +142,7 @@ export function changes(before, after) {
   if (!old || !next) return null;
   const [from, to] = [old, next].map((object) => new Map(leaves(object)));
   const isHidden = (path) => next.kind === "Secret" && /^\.data|last-applied/.test(path);
-  // What was filled or emptied comes last: its fields say more.
+  // An object or list that was filled or emptied comes last: its fields show more.
   const isEmpty = (path) => [from, to].some((one) => /^(\[\]|\{\})$/.test(one.get(path)));
   return [...new Set([...from.keys(), ...to.keys()])].filter((path) => from.get(path) !== to.get(path)).sort((a, b) => isEmpty(a) - isEmpty(b))
     .map((path) => [path, ...[from, to].map((one) => (isHidden(path) && one.has(path) ? "••••" : one.get(path)))]);
