@@ -5,7 +5,7 @@
 #
 #   tests/bench/run.sh                      everything
 #   tests/bench/run.sh --short              everything in less than 25 minutes
-#   tests/bench/run.sh --quick              a subset in three to four minutes; does not touch the page
+#   tests/bench/run.sh --quick              a subset in some ten minutes; does not touch the page
 #   tests/bench/run.sh --only put-256,get   these rows and families of rows; does not touch the page
 #   tests/bench/run.sh --groups huge        30 GB of Pods on MetaStore: a quarter of an hour, 20 GB of disk, root
 #   tests/bench/run.sh --help               all options

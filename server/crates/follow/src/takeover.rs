@@ -42,7 +42,7 @@ pub struct TakeoverOptions {
     pub pause_max: Duration,
     /// The followed cluster is lost: it is not asked, and what it had and this one has not is lost, too.
     pub accepts_data_loss: bool,
-    /// Others still change the followed cluster past this one. They will get errors.
+    /// Direct writers are no obstacle. They will get errors.
     pub accepts_direct_writers: bool,
 }
 
