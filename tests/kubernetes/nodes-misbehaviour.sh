@@ -22,7 +22,13 @@ YAML
 whole() { settled busy "$(field msc busy '{.spec.replicas}')"; }
 # one_of NUMBER LINE…: one of the lines.
 one_of() { echo "${@:2 + $1 % ($# - 1):1}"; }
-pod_of() { local pods; mapfile -t pods < <(kubectl get pods -l metastore.io/cluster=busy,metastore.io/member -o name); one_of "$1" "${pods[@]#pod/}"; }
+# The last event may have deleted the objects that the next one needs.
+pod_of() {
+    local pods
+    has_pods() { mapfile -t pods < <(kubectl get pods -l metastore.io/cluster=busy,metastore.io/member -o name) && [ "${#pods[@]}" -gt 0 ]; }
+    eventually "a member has a Pod" has_pods
+    one_of "$1" "${pods[@]#pod/}"
+}
 
 # --- events. Each gets a random number, and the seconds for which its fault lasts.
 the_owner_scales() { kubectl scale msc busy --replicas="$(one_of "$1" 3 5)"; }
@@ -40,17 +46,17 @@ the_owner_writes_a_wrong_spec() {
 the_owner_deletes_an_object() {
     local objects
     mapfile -t objects < <(kubectl get pod,service,serviceaccount,configmap,secret,statefulset,pdb,networkpolicy -l metastore.io/cluster=busy -o name)
-    kubectl delete "$(one_of "$1" "${objects[@]}")" --wait=false
+    kubectl delete "$(one_of "$1" "${objects[@]}")" --wait=false --ignore-not-found
 }
 the_owner_deletes_all_secrets_and_configmaps() { kubectl delete secret,configmap -l metastore.io/cluster=busy; }
-the_owner_deletes_all_pods() { kubectl delete pods -l metastore.io/cluster=busy --wait=false; }
+the_owner_deletes_all_pods() { kubectl delete pods -l metastore.io/cluster=busy --wait=false --ignore-not-found; }
 the_owner_deletes_the_cluster_and_applies_it_again() { kubectl delete msc busy --timeout="${limit_seconds}s" && wanted; }
 a_volume_is_lost() {
     local pod
     eventually "all members serve" whole
     pod=$(pod_of "$1")
-    kubectl delete pvc "${pod%-0}-data" --wait=false
-    kubectl delete pod "$pod" --wait=false
+    kubectl delete pvc "${pod%-0}-data" --wait=false --ignore-not-found
+    kubectl delete pod "$pod" --wait=false --ignore-not-found
 }
 a_member_hangs() {
     local pod
@@ -70,7 +76,7 @@ a_node_is_cut_off() {
 no_pod_fits_the_quota() {
     kubectl patch resourcequota strict --type=merge -p '{"spec": {"hard": {"pods": "1"}}}'
     kubectl wait --for=jsonpath='{.status.hard.pods}'=1 resourcequota/strict --timeout="${limit_seconds}s"
-    kubectl delete pod "$(pod_of "$1")" --wait=false
+    kubectl delete pod "$(pod_of "$1")" --wait=false --ignore-not-found
     sleep "$2"
     kubectl patch resourcequota strict --type=merge -p '{"spec": {"hard": {"pods": "20"}}}'
 }
@@ -82,11 +88,12 @@ the_disk_is_full() {
     rm "$volumes/waste"
 }
 the_certificate_of_members_expires() {
+    eventually "the Secrets of the members are there" kubectl get secret busy-peer-tls busy-peer-ca
     of() { field secret "$1" "{.data.$2}" | base64 -d; }
     openssl x509 -x509toreq -in <(of busy-peer-tls 'tls\.crt') -signkey <(of busy-peer-tls 'tls\.key') -copy_extensions copyall |
         openssl x509 -req -days -1 -CA <(of busy-peer-ca 'ca\.crt') -CAkey <(of busy-peer-ca 'ca\.key') -copy_extensions copyall >"$work/expired"
     kubectl patch secret busy-peer-tls --type=merge -p "{\"data\": {\"tls.crt\": \"$(base64 -w0 "$work/expired")\"}}"
-    kubectl delete pod "$(pod_of "$1")" --wait=false
+    kubectl delete pod "$(pod_of "$1")" --wait=false --ignore-not-found
 }
 a_part_of_kubernetes_hangs() {
     local part
