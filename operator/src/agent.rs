@@ -3,30 +3,21 @@
 //! A backup is an artifact (the snapshot as the server sent it, compressed and encrypted as the store is configured) and a
 //! manifest beside it. The manifest is written last: an artifact without one is none.
 
-use std::io::BufReader;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, bail};
-use futures::TryStreamExt;
+use metastore_object_stores::{Location, Service, artifact};
 use metastore_operator_api::{BackupStore, names};
 use metastore_operator_core::{BackupReport, VerifyReport};
 use metastore_operator_resources::BACKUP_VOLUME_FOLDER;
-use object_store::aws::AmazonS3Builder;
-use object_store::azure::MicrosoftAzureBuilder;
-use object_store::buffered::BufWriter;
-use object_store::gcp::GoogleCloudStorageBuilder;
-use object_store::local::LocalFileSystem;
 use object_store::path::Path as StorePath;
-use object_store::prefix::PrefixStore;
 use object_store::{ObjectStore, ObjectStoreExt};
 use serde::Deserialize;
 use tokio::io::AsyncWriteExt;
-use tokio_util::io::{StreamReader, SyncIoBridge};
 
-use crate::artifact::{self, Hashed};
 use crate::member_client::{CallError, MemberClient, TlsFiles};
 use crate::settings::AgentWork;
 
@@ -39,8 +30,6 @@ pub const SNAPSHOT_SILENCE: Duration = Duration::from_secs(60);
 /// How long a new Pod tries to reach its member, and the pause between two tries.
 const REACH_TIMEOUT: Duration = Duration::from_secs(45);
 const REACH_PAUSE: Duration = Duration::from_secs(1);
-/// Bytes that are read at once.
-const BUFFER_BYTES: usize = 1 << 20;
 
 /// Settings of a Job.
 #[derive(Clone, Debug, Deserialize)]
@@ -135,41 +124,23 @@ async fn work_as_told(work: AgentWork) -> anyhow::Result<String> {
 }
 
 fn open_store(store: &BackupStore) -> anyhow::Result<Arc<dyn ObjectStore>> {
-    let (inner, prefix): (Arc<dyn ObjectStore>, &str) = if let Some(s3) = &store.s3 {
-        let mut builder = AmazonS3Builder::from_env().with_bucket_name(&s3.bucket);
-        if !s3.region.is_empty() {
-            builder = builder.with_region(&s3.region);
-        }
-        if !s3.endpoint.is_empty() {
-            builder = builder
-                .with_endpoint(&s3.endpoint)
-                .with_allow_http(s3.endpoint.starts_with("http://"));
-        }
-        (Arc::new(builder.build()?), &s3.prefix)
+    let folder =
+        std::env::var("METASTORE_BACKUP_FOLDER").unwrap_or_else(|_| BACKUP_VOLUME_FOLDER.into());
+    let at = |service, bucket, prefix| Location { service, bucket, prefix, ..Location::default() };
+    let location = if let Some(s3) = &store.s3 {
+        let location = at(Service::S3, &s3.bucket, &s3.prefix);
+        Location { region: &s3.region, endpoint: &s3.endpoint, ..location }
     } else if let Some(gcs) = &store.gcs {
-        let builder = GoogleCloudStorageBuilder::from_env().with_bucket_name(&gcs.bucket);
-        (Arc::new(builder.build()?), &gcs.prefix)
+        at(Service::Gcs, &gcs.bucket, &gcs.prefix)
     } else if let Some(azure) = &store.azure {
-        let mut builder = MicrosoftAzureBuilder::from_env()
-            .with_account(&azure.account)
-            .with_container_name(&azure.container);
-        if !azure.endpoint.is_empty() {
-            builder = builder
-                .with_endpoint(azure.endpoint.clone())
-                .with_allow_http(azure.endpoint.starts_with("http://"));
-        }
-        (Arc::new(builder.build()?), &azure.prefix)
+        let location = at(Service::Azure, &azure.container, &azure.prefix);
+        Location { account: &azure.account, endpoint: &azure.endpoint, ..location }
     } else if let Some(pvc) = &store.pvc {
-        let folder = std::env::var("METASTORE_BACKUP_FOLDER")
-            .unwrap_or_else(|_| BACKUP_VOLUME_FOLDER.into());
-        (Arc::new(LocalFileSystem::new_with_prefix(folder)?), &pvc.prefix)
+        at(Service::Folder, &folder, &pvc.prefix)
     } else {
         bail!("the store is neither s3, gcs, azure nor pvc");
     };
-    Ok(match prefix {
-        "" => inner,
-        prefix => Arc::new(PrefixStore::new(inner, StorePath::from(prefix))),
-    })
+    location.open()
 }
 
 fn manifest_path(artifact: &str) -> StorePath {
@@ -188,8 +159,9 @@ async fn backup(settings: &AgentSettings) -> anyhow::Result<BackupReport> {
             .context("the snapshot cannot be read")?;
     // Compacted in between: then there is nothing to compare with, and the checksum has to do.
     let hash = client.hash_kv(status.revision).await.ok();
-    let (size_bytes, sha256) =
-        upload(settings, &store, &file).await.context("the artifact was not stored")?;
+    let file = std::fs::File::open(file)?;
+    let upload = artifact::upload(store.clone(), settings.artifact.clone(), settings.key()?, file);
+    let (size_bytes, sha256) = upload.await.context("the artifact was not stored")?;
     let report = BackupReport {
         artifact: settings.artifact.clone(),
         cluster: settings.cluster.clone(),
@@ -276,25 +248,6 @@ async fn heard<T>(silence: Duration, answer: impl Future<Output = T>) -> anyhow:
         .map_err(|_| anyhow!("the member has sent nothing of the snapshot for {silence:?}"))
 }
 
-/// Stores a snapshot. Returns the size of the artifact and its checksum.
-async fn upload(
-    settings: &AgentSettings,
-    store: &Arc<dyn ObjectStore>,
-    file: &Path,
-) -> anyhow::Result<(u64, String)> {
-    let path = StorePath::from(settings.artifact.as_str());
-    let writer = BufWriter::new(store.clone(), path);
-    let (name, key) = (settings.artifact.clone(), settings.key()?);
-    let file = std::fs::File::open(file)?;
-    tokio::task::spawn_blocking(move || {
-        let output = Hashed::new(SyncIoBridge::new(writer));
-        let mut output = artifact::write(file, &name, key.as_deref(), output)?;
-        output.inner.shutdown()?;
-        Ok(output.result())
-    })
-    .await?
-}
-
 /// Fetches the snapshot of an artifact, and compares the artifact with its manifest.
 async fn download(settings: &AgentSettings, target: &Path) -> anyhow::Result<BackupReport> {
     let store = open_store(&settings.store)?;
@@ -303,28 +256,9 @@ async fn download(settings: &AgentSettings, target: &Path) -> anyhow::Result<Bac
         .await
         .with_context(|| format!("{} has no manifest: it is not complete", settings.artifact))?;
     let report: BackupReport = serde_json::from_slice(&manifest.bytes().await?)?;
-    let stream = store.get(&StorePath::from(settings.artifact.as_str())).await?.into_stream();
-    let (name, key) = (settings.artifact.clone(), settings.key()?);
-    let mut file = std::fs::File::create(target)?;
-    let read = tokio::task::spawn_blocking(move || {
-        let reader = StreamReader::new(stream.map_err(std::io::Error::from));
-        let mut input = Hashed::new(SyncIoBridge::new(reader));
-        let buffered = BufReader::with_capacity(BUFFER_BYTES, &mut input);
-        let read = artifact::read(buffered, &name, key.as_deref(), &mut file);
-        // The checksum is that of the whole artifact, also when its content ends early.
-        std::io::copy(&mut input, &mut std::io::sink())?;
-        file.sync_all()?;
-        anyhow::Ok((input.result().1, read))
-    });
-    let (found, read) = read.await??;
-    if found != report.sha256 {
-        bail!(
-            "{} is damaged: its checksum is {found} and should be {}",
-            settings.artifact,
-            report.sha256
-        );
-    }
-    read.with_context(|| format!("{} cannot be read", settings.artifact))?;
+    let (name, sha256) = (settings.artifact.clone(), Some(report.sha256.clone()));
+    let file = std::fs::File::create(target)?;
+    artifact::download(&store, name, settings.key()?, sha256, file).await?;
     Ok(report)
 }
 

@@ -8,7 +8,6 @@
 
 pub mod agent;
 mod apply;
-mod artifact;
 mod assignment;
 mod backups;
 mod certificates;
@@ -33,7 +32,6 @@ mod waiting;
 #[doc(hidden)]
 pub mod testing {
     pub use crate::agent::{HashKv, SNAPSHOT_SILENCE, compare, download_snapshot, until_reachable};
-    pub use crate::artifact::{read as read_artifact, write as write_artifact};
     pub use crate::backups::{backup_pass, schedule_pass};
     pub use crate::certificates::{
         Authority, Leaf, RotationStep, new_authority, renew_before, secret_object, sign,

@@ -96,7 +96,9 @@ const ALLOWED_ARROWS: &[(&str, &str)] = &[
     ("options", "proto telemetry network"),
     ("tokens", "proto auth certificates"),
     ("data-directory", "proto telemetry store store-rocksdb consensus"),
-    ("etcd-files", "proto revision-model store auth raft-log consensus data-directory"),
+    ("etcd-format", ""),
+    ("etcd-files", "proto revision-model store auth raft-log consensus data-directory etcd-format"),
+    ("object-stores", ""),
     // One etcd, and the member that hosts it.
     ("replication", "proto telemetry consensus"),
     ("keyspace", "proto telemetry store watch lease auth tokens replication"),
@@ -130,7 +132,10 @@ const ALLOWED_ARROWS: &[(&str, &str)] = &[
     ("operator-api", ""),
     ("operator-core", "operator-api"),
     ("operator-resources", "operator-api"),
-    ("operator", "proto revision-model certificates operator-api operator-core operator-resources"),
+    (
+        "operator",
+        "proto revision-model certificates object-stores operator-api operator-core operator-resources",
+    ),
     // The benchmark measures the server from outside.
     ("bench", "proto"),
     ("mutations", ""),

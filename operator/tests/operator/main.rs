@@ -3,7 +3,6 @@
 #![allow(clippy::unwrap_used, reason = "in a test an unwrap is an assertion")]
 
 mod agent;
-mod artifact;
 mod certificates;
 mod parts;
 mod reconcile;

@@ -14,7 +14,7 @@ pub mod etcd_members;
 pub mod etcd_messages;
 pub mod etcd_output;
 pub mod export;
-pub mod format;
 pub mod import;
 
 pub use error::ImportError;
+pub use metastore_etcd_format as format;

@@ -6,7 +6,7 @@
 
 use std::io;
 
-use crate::format::bolt_page::{
+use crate::bolt_page::{
     BUCKET_BYTES, ELEMENT_BYTES, FLAG_BUCKET, HEADER_BYTES, Header, INLINE_BYTES_MAX, KIND_BRANCH,
     KIND_FREE_LIST, KIND_LEAF, KIND_META, Meta, PAGE_BYTES,
 };

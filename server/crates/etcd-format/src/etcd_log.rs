@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use prost::Message;
 
-use crate::format::error::FileError;
+use crate::error::FileError;
 
 const METADATA: i64 = 1;
 const ENTRY: i64 = 2;

@@ -5,11 +5,11 @@ use std::ops::ControlFlow;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use crate::format::bolt_page::{
+use crate::bolt_page::{
     BUCKET_BYTES, ELEMENT_BYTES, FLAG_BUCKET, HEADER_BYTES, Header, KIND_BRANCH, KIND_FREE_LIST,
     KIND_LEAF, META_BYTES, Meta, MetaError, NO_FREE_LIST, u32_at, u64_at,
 };
-use crate::format::error::FileError;
+use crate::error::FileError;
 
 /// Where the second meta page may be when the first one does not tell.
 const PAGE_BYTES_GUESSES: [u64; 8] = [4096, 16384, 65536, 8192, 32768, 2048, 1024, 512];

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use sha2::{Digest, Sha256};
 
-use crate::format::error::FileError;
+use crate::error::FileError;
 
 /// Length of the digest.
 pub const DIGEST_BYTES: usize = 32;

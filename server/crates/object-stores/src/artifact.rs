@@ -1,14 +1,72 @@
 //! Compresses and encrypts snapshots on their way into a store, and back. The end of an artifact's name shows how: `.zst`
 //! is Zstandard, and `.age` behind it the format of the program age, so that people can read artifacts without us.
 
+use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Write};
+use std::sync::Arc;
 
 use age::{Decryptor, Encryptor, IdentityFile};
-use anyhow::{Context as _, anyhow};
+use anyhow::{Context as _, anyhow, bail};
+use futures::TryStreamExt;
+use object_store::buffered::BufWriter;
+use object_store::{ObjectStore, ObjectStoreExt};
 use sha2::{Digest, Sha256};
+use tokio_util::io::{StreamReader, SyncIoBridge};
 
-const COMPRESSED: &str = ".zst";
-const ENCRYPTED: &str = ".age";
+/// The end of the name of a compressed artifact, before [`ENCRYPTED`].
+pub const COMPRESSED: &str = ".zst";
+/// The end of the name of an encrypted artifact.
+pub const ENCRYPTED: &str = ".age";
+/// Bytes that are read at once.
+const BUFFER_BYTES: usize = 1 << 20;
+
+/// Stores a file as the artifact of this name. Returns the size of the artifact and its SHA-256.
+///
+/// # Errors
+/// Those of [`write`] and of the store.
+pub async fn upload(
+    store: Arc<dyn ObjectStore>,
+    name: String,
+    key: Option<String>,
+    file: File,
+) -> anyhow::Result<(u64, String)> {
+    let writer = BufWriter::new(store, name.as_str().into());
+    tokio::task::spawn_blocking(move || {
+        let output = Hashed::new(SyncIoBridge::new(writer));
+        let mut output = write(file, &name, key.as_deref(), output)?;
+        output.inner.shutdown()?;
+        Ok(output.result())
+    })
+    .await?
+}
+
+/// Writes the content of the artifact of this name into a file.
+///
+/// # Errors
+/// Those of [`read`] and of the store; an artifact whose SHA-256 is not the given one.
+pub async fn download(
+    store: &dyn ObjectStore,
+    name: String,
+    key: Option<String>,
+    sha256: Option<String>,
+    mut file: File,
+) -> anyhow::Result<()> {
+    let stream = store.get(&name.as_str().into()).await?.into_stream();
+    tokio::task::spawn_blocking(move || {
+        let reader = StreamReader::new(stream.map_err(io::Error::from));
+        let mut input = Hashed::new(SyncIoBridge::new(reader));
+        let buffered = BufReader::with_capacity(BUFFER_BYTES, &mut input);
+        let read = read(buffered, &name, key.as_deref(), &mut file);
+        // The checksum is that of the whole artifact, also when its content ends early.
+        io::copy(&mut input, &mut io::sink())?;
+        let (_, found) = input.result();
+        if let Some(expected) = sha256.filter(|expected| *expected != found) {
+            bail!("{name} is damaged: its checksum is {found} and should be {expected}");
+        }
+        read.with_context(|| format!("{name} cannot be read"))
+    })
+    .await?
+}
 
 /// Writes a snapshot as the artifact of this name, and gives the output back. `key` is what `age-keygen` has written.
 ///
@@ -35,6 +93,7 @@ fn compress<W: Write>(mut snapshot: impl Read, name: &str, mut output: W) -> io:
         return Ok(output);
     }
     let mut encoder = zstd::Encoder::new(output, zstd::DEFAULT_COMPRESSION_LEVEL)?;
+    encoder.include_checksum(true)?;
     io::copy(&mut snapshot, &mut encoder)?;
     encoder.finish()
 }
@@ -69,21 +128,24 @@ fn decompress(mut artifact: impl BufRead, name: &str, snapshot: &mut impl Write)
 }
 
 fn identities(key: Option<&str>) -> anyhow::Result<IdentityFile<age::NoCallbacks>> {
-    let key =
-        key.ok_or_else(|| anyhow!("the artifact is encrypted, and encryptionKeyRef is not set"))?;
+    let key = key.ok_or_else(|| {
+        anyhow!(
+            "the artifact is encrypted, and no key is given; set encryptionKeyRef or --age-key-file"
+        )
+    })?;
     IdentityFile::from_buffer(key.as_bytes())
-        .context("the Secret of the key has no entry age.key with the output of age-keygen")
+        .context("the key (age.key in a Secret) is not the output of age-keygen")
 }
 
 /// Counts and hashes what goes through it.
-pub(crate) struct Hashed<T> {
-    pub(crate) inner: T,
+struct Hashed<T> {
+    inner: T,
     digest: Sha256,
     bytes: u64,
 }
 
 impl<T> Hashed<T> {
-    pub(crate) fn new(inner: T) -> Self {
+    fn new(inner: T) -> Self {
         Self { inner, digest: Sha256::new(), bytes: 0 }
     }
 
@@ -93,7 +155,7 @@ impl<T> Hashed<T> {
     }
 
     /// The number of bytes, and their SHA-256 in hexadecimal.
-    pub(crate) fn result(self) -> (u64, String) {
+    fn result(self) -> (u64, String) {
         let digest = self.digest.finalize();
         let text = digest.iter().map(|byte| format!("{byte:02x}")).collect();
         (self.bytes, text)

@@ -3,7 +3,8 @@
 use std::io;
 
 use age::secrecy::ExposeSecret;
-use metastore_operator::testing::{read_artifact, write_artifact};
+
+use crate::artifact::{read as read_artifact, write as write_artifact};
 
 /// As `age-keygen` writes it.
 #[allow(deprecated, reason = "it is the kind of key that people have")]

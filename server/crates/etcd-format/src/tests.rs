@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use proptest::prelude::*;
 
-use crate::format::{BoltBuilder, BoltFile, Layout, PAGE_BYTES, PageSink};
+use crate::{BoltBuilder, BoltFile, Layout, PAGE_BYTES, PageSink};
 
 type Contents = BTreeMap<String, BTreeMap<Vec<u8>, Vec<u8>>>;
 
@@ -39,7 +39,7 @@ fn save(folder: &Path, bytes: &[u8]) -> PathBuf {
     path
 }
 
-fn read(path: &Path) -> Result<Contents, crate::format::FileError> {
+fn read(path: &Path) -> Result<Contents, crate::FileError> {
     let file = BoltFile::open(path)?;
     let mut contents = Contents::new();
     for (name, bucket) in file.buckets() {
@@ -176,8 +176,8 @@ proptest! {
 
 mod log {
     use super::*;
-    use crate::format::etcd_log::EtcdLog;
-    use crate::format::etcd_log::NewEtcdLog;
+    use crate::etcd_log::EtcdLog;
+    use crate::etcd_log::NewEtcdLog;
 
     fn write(folder: &Path) -> (PathBuf, PathBuf) {
         let (log, snapshots) = (folder.join("wal"), folder.join("snap"));
