@@ -15,9 +15,9 @@ RUN --mount=type=cache,target=/cache \
     --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/source/target \
     bash -c 'set -euo pipefail; source .ci/scripts/environment.sh release; \
-        cargo build --release --locked --bins --package metastore-server --package metastorectl --package metastoreutl --package metastore-operator; \
+        cargo build --release --locked --bins --package metastore-server --package metastorectl --package metastoreutl --package metastore-history --package metastore-operator; \
         mkdir -p /programs; \
-        for program in metastore metastorectl metastoreutl metastore-operator kubectl-metastore; do \
+        for program in metastore metastorectl metastoreutl metastore-history metastore-operator kubectl-metastore; do \
             cp target/release/$program /programs/; \
         done'
 

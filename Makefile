@@ -16,8 +16,8 @@ help: ## show the targets
 	@grep -hE '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*## /\t/' | expand -t 16
 
 .PHONY: build
-build: ## build metastore, metastorectl and metastoreutl into target/release, as fast as they get
-	@$(ENVIRONMENT) release; cargo build --release --package metastore-server --package metastorectl --package metastoreutl
+build: ## build metastore, metastorectl, metastoreutl and metastore-history into target/release, as fast as they get
+	@$(ENVIRONMENT) release; cargo build --release --package metastore-server --package metastorectl --package metastoreutl --package metastore-history
 
 .PHONY: dist
 dist: ## write the files of a release into target/dist: archive, Debian package, images
@@ -86,6 +86,10 @@ e2e-control-plane: kubernetes-tools ## a Kubernetes control plane on one and on 
 .PHONY: e2e-takeover
 e2e-takeover: kubernetes-tools ## a Kubernetes control plane moves from etcd to MetaStore while it works
 	@$(ENVIRONMENT); cargo build --workspace --bins --tests; tests/kubernetes/control-plane.sh takeover
+
+.PHONY: e2e-undo
+e2e-undo: kubernetes-tools ## deleted namespaces come back under a Kubernetes control plane; the history in S3, and with etcd
+	@$(ENVIRONMENT); $(BUILD_TESTS); tests/history.sh
 
 .PHONY: e2e-object-stores
 e2e-object-stores: ## backups into S3 and Azure, against servers of their protocols

@@ -24,7 +24,7 @@ cargo_deb=$(.ci/scripts/tool.sh cargo-deb)
 target=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}")
 version=$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml | head -n 1)
 name=metastore-$version-linux-$(dpkg --print-architecture)
-packages=(--package metastore-server --package metastorectl --package metastoreutl --package metastore-operator)
+packages=(--package metastore-server --package metastorectl --package metastoreutl --package metastore-history --package metastore-operator)
 export SOURCE_DATE_EPOCH METASTORE_GIT_SHA
 SOURCE_DATE_EPOCH=$(git log -1 --format=%ct)
 METASTORE_GIT_SHA=$(git describe --always --exclude='*' --abbrev=12 --dirty)
@@ -60,8 +60,9 @@ add() {
 add metastore "a replicated key-value store with the API of etcd"
 add metastorectl "command line client of MetaStore and etcd"
 add metastoreutl "works on snapshots and data directories of MetaStore"
+add metastore-history "brings deleted keys back into MetaStore or etcd, and keeps their history"
 add kubectl-metastore "plugin of kubectl for clusters of MetaStore"
-for program in metastorectl metastoreutl; do
+for program in metastorectl metastoreutl metastore-history; do
     "$tree/bin/$program" completion bash >"$tree/share/bash-completion/completions/$program"
     "$tree/bin/$program" completion zsh >"$tree/share/zsh/site-functions/_$program"
     "$tree/bin/$program" completion fish >"$tree/share/fish/vendor_completions.d/$program.fish"

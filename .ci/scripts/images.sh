@@ -20,7 +20,7 @@ if [ -z "${PROGRAMS:-}" ]; then
     source .ci/scripts/environment.sh "$profile"
     say "building the programs; the first time takes longer than that of make run"
     cargo build --profile "$profile" --bins --package metastore-server --package metastorectl --package metastoreutl \
-        --package metastore-operator
+        --package metastore-history --package metastore-operator
     PROGRAMS=$target/${profile/dev/debug}
 fi
 version=$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml | head -n 1)
@@ -69,7 +69,7 @@ JSON
 }
 
 image metastore metastore metastorectl metastoreutl
-image metastore-operator metastore-operator kubectl-metastore metastoreutl
+image metastore-operator metastore-operator kubectl-metastore metastoreutl metastore-history
 echo "[$(paste --serial --delimiters=, "$work/list")]" >"$work/manifest.json"
 mkdir -p "$(dirname "$archive")"
 "${tar[@]}" --file "$archive" --directory "$work" manifest.json metastore{,-operator}.{json,tar}

@@ -10,7 +10,9 @@
 #                                          begins on three members of etcd, whose place three of MetaStore take while
 #                                          the work goes on, with TLS everywhere. One machine of etcd is lost on the way.
 #                                          From the take-over on no request may fail, and nothing may be listed anew
+#   tests/kubernetes/control-plane.sh undo a namespace is deleted and comes back: see undo.sh
 #
+#   METASTORE_BIN   the server, which may be an etcd
 #   SECONDS_MIN     how long the work is repeated at least [default: 150 with members that are killed, else 0]
 #   KILL_INTERVAL   seconds between two kills [default: 30]
 #   WITHOUT_TLS     1: several members without TLS, for a browser that takes pictures of them
@@ -18,6 +20,7 @@ set -euo pipefail
 
 mode=${1:-1}
 members=${mode/takeover/3}
+members=${members/undo/1}
 seconds_min=${SECONDS_MIN:-$([ "$mode" = 3 ] && echo 150 || echo 0)}
 kill_interval=${KILL_INTERVAL:-30}
 # Longer than an election and a start; shorter than the interval.
@@ -154,8 +157,11 @@ kubectl() { "$bin/kubectl" --kubeconfig="$work/kubeconfig" --request-timeout=30s
 apply() { eventually "$1 is applied" kubectl apply -f "$1"; }
 is() { [ "$1" = "$("${@:2}" 2>/dev/null)" ]; }
 
+apiserver_options=()
+# shellcheck source=tests/kubernetes/undo.sh
+[ "$mode" != undo ] || source "$here/undo.sh"
 KUBE_WATCHCACHE_CONSISTENCY_CHECKER=true start apiserver "$bin/kube-apiserver" --etcd-servers="$apiserver_store" \
-    ${apiserver_tls[@]+"${apiserver_tls[@]}"} \
+    "${apiserver_tls[@]}" "${apiserver_options[@]}" \
     --bind-address=127.0.0.1 --secure-port="${api##*:}" --cert-dir="$work/certificates" \
     --service-account-key-file="$work/account.key" --service-account-signing-key-file="$work/account.key" \
     --service-account-issuer=https://kubernetes.default.svc --service-cluster-ip-range=10.0.0.0/24 \
@@ -331,6 +337,7 @@ take_over() {
     wait "$all_rounds"
 }
 if [ "$mode" = takeover ]; then take_over; fi
+if [ "$mode" = undo ]; then undo_deletions; fi
 
 rounds=0
 until [ "$rounds" -gt 0 ] && [ "$SECONDS" -ge "$seconds_min" ]; do

@@ -172,7 +172,7 @@ follower() { field msc "$1" '{.status.members[?(@.role=="Follower")].name}' | cu
 
 # --- the machine's side
 "$here/cluster/build.sh" control-plane node dns
-for program in metastore metastorectl metastoreutl metastore-operator kubectl-metastore check-history; do
+for program in metastore metastorectl metastoreutl metastore-history metastore-operator kubectl-metastore check-history; do
     [ -x "$programs/$program" ] || die "$programs/$program is not built"
     # A debug build carries gigabytes of symbols.
     strip -o "$work/$program" "$programs/$program"

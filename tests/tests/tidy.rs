@@ -128,6 +128,7 @@ const ALLOWED_ARROWS: &[(&str, &str)] = &[
         "proto revision-model store lease auth raft-log consensus options data-directory etcd-files",
     ),
     ("metastorectl", "proto revision-model network client"),
+    ("history", "proto revision-model network etcd-format object-stores client"),
     // The operator uses the server by its API.
     ("operator-api", ""),
     ("operator-core", "operator-api"),

@@ -9,6 +9,7 @@ mod configuration;
 mod differential;
 mod follow;
 mod gateway;
+mod history;
 mod maintenance;
 mod observability;
 mod process;

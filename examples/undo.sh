@@ -1,0 +1,31 @@
+#!/usr/bin/env bash
+# Deleted keys come back into a running member on port 2379 (`make run`), before and after a compaction. It writes below
+# example/, compacts the whole store, and leaves the folder history and the file before.db in the current folder.
+set -euo pipefail
+
+export ETCDCTL_ENDPOINTS=${ETCDCTL_ENDPOINTS:-http://127.0.0.1:2379}
+# put KEY VALUE: prints the revision of the write.
+put() { metastorectl put "$@" --write-out=fields | sed -n 's/^"Revision" : //p'; }
+
+echo "== keep the history in a folder"
+metastore-history keep --to=history --interval=1s &
+trap 'kill $!' EXIT
+until metastore-history export --from=history before.db 2>/dev/null; do sleep 1; done
+
+echo "== the cluster alone is enough, until it is compacted"
+put example/colour blue >/dev/null
+before=$(put example/size 42)
+metastorectl del --prefix example/
+metastore-history undo prefix=example/ --yes
+
+echo "== afterwards the kept history has the keys"
+metastorectl del --prefix example/
+newest=$(put example/other 1)
+until metastore-history status --from=history | grep "until .*(revision $newest)"; do sleep 1; done
+metastorectl compaction "$newest"
+metastore-history log prefix=example/ --from=history
+metastore-history undo prefix=example/ --from=history --yes
+metastorectl get --prefix example/
+
+echo "== any moment as a snapshot file"
+metastore-history export --from=history --at="$before" before.db

@@ -1,0 +1,247 @@
+//! The files of a kept history: their names, and how they are read and written. `docs/formats/history.md` describes them.
+
+use std::sync::Arc;
+
+use anyhow::{Context as _, bail};
+use bytes::Bytes;
+use futures::TryStreamExt;
+use metastore_object_stores::artifact::{self, COMPRESSED, ENCRYPTED};
+use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode};
+use prost::Message;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::format::{History, Position};
+use crate::text::SECOND_MS;
+
+/// How a snapshot's name shows its time.
+const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
+
+/// The content of `timeline.json`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Begin {
+    /// The revision before the first change.
+    pub position: Position,
+    /// When that revision was the newest.
+    pub time_ms: i64,
+    /// Why the timeline before this one has ended. Empty: there was none.
+    pub reason: String,
+}
+
+/// The content of `seen.json`: every change up to a time has at most this revision.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Seen {
+    pub revision: i64,
+    pub time_ms: i64,
+    /// A random number of the keeper's process.
+    pub keeper: u32,
+}
+
+/// A file of changes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ChangeFile {
+    pub first_revision: i64,
+    pub is_joined: bool,
+    pub name: String,
+    pub bytes: u64,
+    pub written_ms: i64,
+}
+
+/// A kept snapshot.
+#[derive(Clone, Debug)]
+pub struct SnapshotFile {
+    pub revision: i64,
+    pub time_ms: i64,
+    pub users_version: String,
+    pub name: String,
+    pub bytes: u64,
+}
+
+/// A file that was fetched, and is damaged or encrypted with another key.
+#[derive(Debug)]
+pub struct Unreadable(pub String);
+
+impl std::fmt::Display for Unreadable {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for Unreadable {}
+
+/// The place of a kept history.
+#[derive(Clone)]
+pub struct Bucket {
+    pub store: Arc<dyn ObjectStore>,
+    /// The content of the file with age keys. With it, new files are encrypted.
+    pub key: Option<String>,
+}
+
+impl Bucket {
+    /// Returns the end of the names of new files.
+    pub fn extension(&self) -> String {
+        format!("{COMPRESSED}{}", if self.key.is_some() { ENCRYPTED } else { "" })
+    }
+
+    pub fn changes_name(&self, timeline: u32, is_joined: bool, first_revision: i64) -> String {
+        let folder = if is_joined { "hours" } else { "changes" };
+        format!("{timeline:06}/{folder}/{first_revision:019}{}", self.extension())
+    }
+
+    pub fn snapshot_name(
+        &self,
+        timeline: u32,
+        revision: i64,
+        time_ms: i64,
+        users_version: &str,
+    ) -> anyhow::Result<String> {
+        let time =
+            jiff::Timestamp::from_millisecond(time_ms + SECOND_MS - 1)?.strftime(TIME_FORMAT);
+        let extension = self.extension();
+        Ok(format!("{timeline:06}/snapshots/{revision:019}_{time}_{users_version}.db{extension}"))
+    }
+
+    /// Compresses and encrypts a file.
+    pub fn encode(&self, history: &History) -> anyhow::Result<Bytes> {
+        tokio::task::block_in_place(|| {
+            let (plain, key) = (history.encode_to_vec(), self.key.as_deref());
+            Ok(artifact::write(plain.as_slice(), &self.extension(), key, Vec::new())?.into())
+        })
+    }
+
+    /// Decrypts and decompresses the file of this name. If it is damaged, the error is [`Unreadable`].
+    pub fn decode(&self, name: &str, stored: &[u8]) -> anyhow::Result<History> {
+        if name.ends_with(ENCRYPTED) && self.key.is_none() {
+            bail!("the history is encrypted; give --age-key-file");
+        }
+        let history = tokio::task::block_in_place(|| {
+            let mut plain = Vec::new();
+            artifact::read(stored, name, self.key.as_deref(), &mut plain)?;
+            let history = History::decode(Bytes::from(plain))?;
+            anyhow::ensure!(history.follows.revision > 0, "it is empty");
+            Ok(history)
+        });
+        Ok(history.map_err(|error| Unreadable(format!("cannot read {name}: {error:#}")))?)
+    }
+
+    /// Fetches a file. `None`: it does not exist.
+    pub async fn fetch(&self, name: &str) -> anyhow::Result<Option<Bytes>> {
+        match async { self.store.get(&name.into()).await?.bytes().await }.await {
+            Ok(bytes) => Ok(Some(bytes)),
+            Err(object_store::Error::NotFound { .. }) => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    pub async fn read(&self, name: &str) -> anyhow::Result<Option<History>> {
+        self.fetch(name).await?.map(|stored| self.decode(name, &stored)).transpose()
+    }
+
+    /// Writes a file, unless its name is taken. Returns whether it did.
+    pub async fn create(&self, name: &str, content: Bytes) -> anyhow::Result<bool> {
+        match self.store.put_opts(&name.into(), content.into(), PutMode::Create.into()).await {
+            Ok(_) => Ok(true),
+            Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    pub async fn delete(&self, name: &str) -> anyhow::Result<()> {
+        match self.store.delete(&name.into()).await {
+            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Reads a small file. `None`: it is missing or damaged.
+    async fn json<T: DeserializeOwned>(&self, name: &str) -> anyhow::Result<Option<T>> {
+        Ok(self.fetch(name).await?.and_then(|content| serde_json::from_slice(&content).ok()))
+    }
+
+    pub async fn begin(&self, timeline: u32) -> anyhow::Result<Option<Begin>> {
+        self.json(&format!("{timeline:06}/timeline.json")).await
+    }
+
+    /// Begins a timeline, unless its number is taken. Returns whether it did.
+    pub async fn create_timeline(&self, timeline: u32, begin: &Begin) -> anyhow::Result<bool> {
+        let content = serde_json::to_vec_pretty(begin)?;
+        self.create(&format!("{timeline:06}/timeline.json"), content.into()).await
+    }
+
+    pub async fn seen(&self, timeline: u32) -> anyhow::Result<Option<Seen>> {
+        self.json(&format!("{timeline:06}/seen.json")).await
+    }
+
+    pub async fn write_seen(&self, timeline: u32, seen: Seen) -> anyhow::Result<()> {
+        let name = format!("{timeline:06}/seen.json");
+        self.store.put(&name.into(), serde_json::to_vec(&seen)?.into()).await?;
+        Ok(())
+    }
+
+    /// Whether the store refuses to create a file twice. Two keepers depend on it.
+    pub async fn refuses_taken_names(&self) -> anyhow::Result<bool> {
+        let content = Bytes::from_static(b"metastore-history keep writes here\n");
+        let create = || self.create("README", content.clone());
+        Ok(!create().await? || !create().await?)
+    }
+
+    /// Returns the numbers of the timelines, the oldest first.
+    pub async fn timeline_numbers(&self) -> anyhow::Result<Vec<u32>> {
+        let top = self.store.list_with_delimiter(None).await.context("cannot list the history")?;
+        let names = top.common_prefixes.iter().filter_map(|folder| folder.filename());
+        let mut numbers: Vec<u32> =
+            names.filter(|name| name.len() == 6).filter_map(|name| name.parse().ok()).collect();
+        numbers.sort_unstable();
+        Ok(numbers)
+    }
+
+    /// Returns the files of a timeline, each kind in the order of its revisions.
+    pub async fn files(
+        &self,
+        timeline: u32,
+    ) -> anyhow::Result<(Vec<ChangeFile>, Vec<SnapshotFile>)> {
+        let folder = format!("{timeline:06}").into();
+        let objects: Vec<_> = self.store.list(Some(&folder)).try_collect().await?;
+        let mut changes: Vec<_> = objects.iter().filter_map(change_file).collect();
+        changes.sort_by_key(|file| (file.first_revision, !file.is_joined));
+        let mut snapshots: Vec<_> = objects.iter().filter_map(snapshot_file).collect();
+        snapshots.sort_by_key(|file| (file.revision, file.time_ms));
+        Ok((changes, snapshots))
+    }
+}
+
+/// Returns the folder of a file in its timeline, and its name without extensions.
+fn parts(object: &ObjectMeta) -> Option<(&str, &str)> {
+    let (_, name) = object.location.as_ref().split_once('/')?;
+    let (folder, name) = name.split_once('/')?;
+    let name = name.strip_suffix(ENCRYPTED).unwrap_or(name).strip_suffix(COMPRESSED)?;
+    Some((folder, name))
+}
+
+fn change_file(object: &ObjectMeta) -> Option<ChangeFile> {
+    let (folder, name) =
+        parts(object).filter(|(folder, _)| ["changes", "hours"].contains(folder))?;
+    Some(ChangeFile {
+        first_revision: name.parse().ok()?,
+        is_joined: folder == "hours",
+        name: object.location.to_string(),
+        bytes: object.size,
+        written_ms: object.last_modified.timestamp_millis(),
+    })
+}
+
+fn snapshot_file(object: &ObjectMeta) -> Option<SnapshotFile> {
+    let (_, name) = parts(object).filter(|(folder, _)| *folder == "snapshots")?;
+    let mut fields = name.strip_suffix(".db")?.split('_');
+    let revision = fields.next()?.parse().ok()?;
+    let time = jiff::civil::DateTime::strptime(TIME_FORMAT, fields.next()?).ok()?;
+    Some(SnapshotFile {
+        revision,
+        time_ms: jiff::tz::Offset::UTC.to_timestamp(time).ok()?.as_millisecond(),
+        users_version: fields.next()?.to_owned(),
+        name: object.location.to_string(),
+        bytes: object.size,
+    })
+}

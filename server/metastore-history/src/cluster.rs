@@ -1,0 +1,341 @@
+//! Calls to the running cluster, which is MetaStore or etcd.
+
+use std::io::Write;
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow, bail};
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use metastore_proto::error_text::EtcdError;
+use metastore_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use metastore_proto::etcdserverpb::watch_client::WatchClient;
+use metastore_proto::etcdserverpb::watch_request::RequestUnion;
+use metastore_proto::etcdserverpb::{
+    AuthStatusRequest, AuthStatusResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+    RangeRequest, RangeResponse, ResponseHeader, SnapshotRequest, WatchCreateRequest,
+    WatchProgressRequest, WatchRequest, WatchResponse,
+};
+use metastore_proto::rpc::{self, Rpc};
+use metastore_proto::{EncodedKeyValue, KeyValue};
+use metastore_revision_model::{KeyRange, RangeEnd};
+use prost::Message;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout};
+use tonic::{Status, Streaming};
+
+use crate::format::{Event, Position};
+use crate::selection::{Selection, State, detached};
+
+/// How long the cluster may send nothing while a call waits.
+const SILENCE: Duration = Duration::from_secs(60);
+/// How long a watch may take to send a revision that may have no events. etcd looks every 100 ms.
+const EMPTY_REVISION_TIMEOUT: Duration = Duration::from_secs(3);
+/// How often a watch asks whether it has all events.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(300);
+/// Keys in one response, without and with their values. A member counts all keys of the range for each page.
+const KEYS_PAGE: i64 = 20_000;
+const VALUES_PAGE: i64 = 1000;
+/// Small calls that wait at once.
+pub const CALLS_AT_ONCE: usize = 16;
+
+/// A refusal of the cluster, or a lost call.
+#[derive(Debug)]
+pub struct Refusal(pub Status);
+
+impl std::fmt::Display for Refusal {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let advice = match self.0.message() {
+            text if text == EtcdError::UserEmpty.text() => "; give --user",
+            _ if metastore_client::is_unsent(&self.0) => "; check --endpoints, --cacert and --cert",
+            _ => "",
+        };
+        write!(formatter, "{}{advice}", self.0.message())
+    }
+}
+
+impl std::error::Error for Refusal {}
+
+/// Whether an error is this refusal of the cluster.
+pub fn is_refusal(error: &anyhow::Error, refusal: EtcdError) -> bool {
+    error.downcast_ref::<Refusal>().is_some_and(|found| found.0.message() == refusal.text())
+}
+
+/// The start of a watch was compacted. It has the oldest revision that is left.
+#[derive(Debug)]
+pub struct Compacted(pub i64);
+
+impl std::fmt::Display for Compacted {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(formatter, "the cluster is compacted up to revision {}", self.0)
+    }
+}
+
+impl std::error::Error for Compacted {}
+
+/// The running cluster.
+#[derive(Clone)]
+pub struct Cluster(pub metastore_client::Cluster);
+
+fn range_end(range: &KeyRange) -> Bytes {
+    match &range.end {
+        RangeEnd::Single => Bytes::new(),
+        RangeEnd::Open => Bytes::from_static(b"\0"),
+        RangeEnd::Before(end) => end.clone(),
+    }
+}
+
+async fn in_time<T>(call: impl Future<Output = Result<T, Status>>) -> anyhow::Result<T> {
+    let response = timeout(SILENCE, call).await;
+    Ok(response
+        .map_err(|_| anyhow!("the cluster has sent nothing for {SILENCE:?}"))?
+        .map_err(Refusal)?)
+}
+
+impl Cluster {
+    pub async fn ask<A: Message + Default>(
+        &self,
+        rpc: &Rpc,
+        request: &impl Message,
+    ) -> anyhow::Result<A> {
+        let response = self.0.while_receiving(SILENCE, self.0.ask(rpc.path(), request)).await;
+        Ok(response.context("the cluster does not respond")?.map_err(Refusal)?)
+    }
+
+    async fn range(&self, request: &RangeRequest) -> anyhow::Result<RangeResponse> {
+        self.ask(&rpc::RANGE, request).await
+    }
+
+    /// Returns the cluster's id and its newest revision. The user must be allowed to read the start of the range.
+    pub async fn header(&self, range: &KeyRange) -> anyhow::Result<ResponseHeader> {
+        self.header_at(range, 0).await
+    }
+
+    async fn header_at(&self, range: &KeyRange, revision: i64) -> anyhow::Result<ResponseHeader> {
+        let key = range.start.clone();
+        let request = RangeRequest { key, revision, count_only: true, ..RangeRequest::default() };
+        Ok(self.range(&request).await?.header.unwrap_or_default())
+    }
+
+    /// Returns the header, if the cluster can read at this revision. `None`: it is compacted, or in the future.
+    pub async fn has_revision(
+        &self,
+        range: &KeyRange,
+        revision: i64,
+    ) -> anyhow::Result<Option<ResponseHeader>> {
+        match self.header_at(range, revision).await {
+            Ok(header) => Ok(Some(header)),
+            Err(error) if is_refusal(&error, EtcdError::Compacted) => Ok(None),
+            Err(error) if is_refusal(&error, EtcdError::FutureRev) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Reads a key at a revision; 0: at the newest one.
+    pub async fn get(&self, key: Bytes, revision: i64) -> anyhow::Result<Option<KeyValue>> {
+        let response =
+            self.range(&RangeRequest { key, revision, ..RangeRequest::default() }).await?;
+        Ok(response.kvs.first().map(EncodedKeyValue::decode).transpose()?)
+    }
+
+    /// Visits the pairs of a range at a revision, until `visit` returns false.
+    pub async fn scan(
+        &self,
+        range: &KeyRange,
+        revision: i64,
+        keys_only: bool,
+        mut visit: impl FnMut(KeyValue) -> bool,
+    ) -> anyhow::Result<()> {
+        let mut request = RangeRequest {
+            key: range.start.clone(),
+            range_end: range_end(range),
+            revision,
+            keys_only,
+            limit: if keys_only { KEYS_PAGE } else { VALUES_PAGE },
+            ..RangeRequest::default()
+        };
+        loop {
+            let page = self.range(&request).await?;
+            for pair in &page.kvs {
+                let pair = pair.decode()?;
+                request.key = [&pair.key[..], b"\0"].concat().into();
+                if !visit(pair) {
+                    return Ok(());
+                }
+            }
+            if !page.more {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Returns the selected keys at a revision.
+    pub async fn state(&self, selection: &Selection, revision: i64) -> anyhow::Result<State> {
+        let mut state = State::new();
+        let mut keys: Vec<Bytes> = selection.root.iter().cloned().collect();
+        // A namespace is a small part of its range.
+        let keys_only = selection.namespace.is_some();
+        let visit = |pair: KeyValue| {
+            if !keys_only {
+                state.insert(pair.key.clone(), pair);
+            } else if selection.contains(&pair.key) && !selection.is_root(&pair.key) {
+                keys.push(detached(&pair).key);
+            }
+            true
+        };
+        self.scan(&selection.range, revision, keys_only, visit).await?;
+        let reads = stream::iter(keys).map(|key| self.get(key, revision));
+        let pairs: Vec<_> = reads.buffer_unordered(CALLS_AT_ONCE).try_collect().await?;
+        state.extend(pairs.into_iter().flatten().map(|pair| (pair.key.clone(), pair)));
+        Ok(state)
+    }
+
+    /// Returns the granted time to live of a lease, in seconds. `None`: it has ended.
+    pub async fn lease_ttl(&self, id: i64) -> anyhow::Result<Option<i64>> {
+        let request = LeaseTimeToLiveRequest { id, keys: false };
+        let lease: LeaseTimeToLiveResponse = self.ask(&rpc::LEASE_TIME_TO_LIVE, &request).await?;
+        Ok((lease.ttl >= 0 && lease.granted_ttl > 0).then_some(lease.granted_ttl))
+    }
+
+    /// Returns a text that changes whenever users, roles or the switch of authentication change.
+    pub async fn users_version(&self) -> anyhow::Result<String> {
+        let status: AuthStatusResponse = self.ask(&rpc::AUTH_STATUS, &AuthStatusRequest {}).await?;
+        Ok(format!("auth-{}-{}", status.auth_revision, if status.enabled { "on" } else { "off" }))
+    }
+
+    /// Returns the position of a revision. `None`: it is compacted, or in the future.
+    pub async fn position(&self, revision: i64) -> anyhow::Result<Option<Position>> {
+        let all = KeyRange::all();
+        let Some(header) = self.has_revision(&all, revision).await? else { return Ok(None) };
+        // A new store has no events at its first revision, and neither has a restored one whose revision was raised.
+        let mut events = Vec::new();
+        if revision > 1 {
+            let may_be_empty = self.has_revision(&all, revision - 1).await?.is_none();
+            let mut watch = self.watch(&all, revision).await?;
+            let limit = if may_be_empty { EMPTY_REVISION_TIMEOUT } else { SILENCE };
+            match timeout(limit, watch.next()).await {
+                Ok(Ok(first)) => events = first,
+                Ok(Err(error)) if error.is::<Compacted>() => return Ok(None),
+                Ok(Err(error)) => return Err(error),
+                Err(_) if may_be_empty => {}
+                Err(_) => bail!("the cluster does not send revision {revision}"),
+            }
+        }
+        Ok(Some(Position::of(header.cluster_id, revision, events.iter())))
+    }
+
+    /// Whether the cluster has this position in its history.
+    pub async fn has_position(&self, position: Position) -> anyhow::Result<bool> {
+        Ok(self.position(position.revision).await? == Some(position))
+    }
+
+    /// Watches a range from a revision on, with previous values.
+    pub async fn watch(&self, range: &KeyRange, start_revision: i64) -> anyhow::Result<Watch> {
+        // This call gets a new token if one is needed, which the watch cannot.
+        self.header(range).await?;
+        let create = WatchRequest::create(WatchCreateRequest {
+            key: range.start.clone(),
+            range_end: range_end(range),
+            start_revision,
+            prev_kv: true,
+            fragment: true,
+            ..WatchCreateRequest::default()
+        });
+        let (requests, mut queue) = mpsc::channel(1);
+        let later = stream::poll_fn(move |context| queue.poll_recv(context));
+        let mut client = WatchClient::new(self.0.clone()).max_decoding_message_size(usize::MAX);
+        let responses = in_time(client.watch(stream::iter([create]).chain(later))).await?;
+        let (responses, received) = (responses.into_inner(), Instant::now());
+        Ok(Watch { responses, requests, fragments: Vec::new(), received, progress_revision: 0 })
+    }
+
+    /// Visits the events of a range from a revision up to now. Returns the first revision that it could read: a later one if the
+    /// cluster is compacted.
+    pub async fn replay(
+        &self,
+        range: &KeyRange,
+        mut first_revision: i64,
+        mut visit: impl FnMut(&Event),
+    ) -> anyhow::Result<i64> {
+        let newest = self.header(range).await?.revision;
+        let mut watch = self.watch(range, first_revision).await?;
+        let mut last = first_revision - 1;
+        while last.max(watch.progress_revision) < newest {
+            match timeout(PROGRESS_INTERVAL, watch.next()).await {
+                Ok(Ok(events)) => {
+                    events.iter().for_each(&mut visit);
+                    last = events.last().map_or(last, Event::revision);
+                }
+                Ok(Err(error)) => match error.downcast_ref() {
+                    Some(Compacted(oldest)) if last < first_revision => {
+                        (first_revision, last) = (*oldest, oldest - 1);
+                        watch = self.watch(range, first_revision).await?;
+                    }
+                    _ => return Err(error),
+                },
+                Err(_) if watch.is_silent() => bail!("the watch has sent nothing for {SILENCE:?}"),
+                // A member responds only when it has sent all events.
+                Err(_) => {
+                    let request = RequestUnion::ProgressRequest(WatchProgressRequest {});
+                    let _ = watch.requests.try_send(WatchRequest { request_union: Some(request) });
+                }
+            }
+        }
+        Ok(first_revision)
+    }
+
+    /// Writes a snapshot.
+    pub async fn save_snapshot(&self, mut file: &std::fs::File) -> anyhow::Result<()> {
+        let mut client =
+            MaintenanceClient::new(self.0.clone()).max_decoding_message_size(usize::MAX);
+        let mut parts = in_time(client.snapshot(SnapshotRequest {})).await?.into_inner();
+        while let Some(part) = in_time(parts.message()).await? {
+            tokio::task::block_in_place(|| file.write_all(&part.blob))?;
+        }
+        Ok(())
+    }
+}
+
+/// A watch. It ends when this is dropped.
+pub struct Watch {
+    responses: Streaming<WatchResponse>,
+    requests: mpsc::Sender<WatchRequest>,
+    fragments: Vec<Event>,
+    /// When the last response came.
+    pub received: Instant,
+    /// The member has reported that it has sent all events up to this revision.
+    progress_revision: i64,
+}
+
+impl Watch {
+    fn is_silent(&self) -> bool {
+        self.received.elapsed() > SILENCE
+    }
+
+    /// Waits for the next events, which are whole revisions. A call that is dropped loses none.
+    pub async fn next(&mut self) -> anyhow::Result<Vec<Event>> {
+        loop {
+            let response = self.responses.message().await.map_err(Refusal)?;
+            let response = response.context("the member has ended the watch")?;
+            self.received = Instant::now();
+            if response.compact_revision > 0 {
+                bail!(Compacted(response.compact_revision));
+            }
+            if response.canceled {
+                bail!("the member has cancelled the watch: {}", response.cancel_reason);
+            }
+            if response.events.is_empty() && !response.created {
+                self.progress_revision = response.header.unwrap_or_default().revision;
+            }
+            for event in response.events {
+                self.fragments.push(Event {
+                    is_deletion: event.r#type != 0,
+                    pair: event.kv.unwrap_or_default().decode()?,
+                    previous: event.prev_kv.as_ref().map(EncodedKeyValue::decode).transpose()?,
+                });
+            }
+            if !response.fragment && !self.fragments.is_empty() {
+                return Ok(std::mem::take(&mut self.fragments));
+            }
+        }
+    }
+}

@@ -1,0 +1,258 @@
+//! `export`: writes a moment of a kept history as a snapshot file of etcd.
+
+use std::collections::{BTreeMap, HashMap};
+use std::fs::File;
+use std::io::{BufRead, BufReader, BufWriter, Read, Seek, Write};
+use std::os::unix::ffi::OsStringExt;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, ensure};
+use metastore_etcd_format::{BoltBuilder, Layout, PageSink};
+use metastore_proto::{KeyValue, human_bytes};
+use metastore_revision_model::Revision;
+use prost::Message;
+use serde::Serialize;
+use sha2::{Digest, Sha256};
+
+use crate::bucket::Bucket;
+use crate::format::{History, Lease};
+use crate::snapshot::{COMPACT_ROWS, Row, RowVisitor, Snapshot, scratch_file};
+use crate::text::Moment;
+use crate::timeline::{Timeline, locate};
+
+const BUFFER_BYTES: usize = 1 << 20;
+/// The time to live of a lease about which the keeper got no response.
+const UNKNOWN_TTL_SECONDS: i64 = 3600;
+/// The time to live of a lease that had ended when the keeper asked. A member raises it to its minimum.
+const ENDED_TTL_SECONDS: i64 = 1;
+
+/// The flags of `export`.
+#[derive(clap::Args)]
+pub struct Flags {
+    /// The snapshot file to write
+    file: PathBuf,
+    /// The kept history: the --to of `keep`
+    #[arg(long, value_name = "LOCATION")]
+    pub from: String,
+    /// A revision, a time such as 2026-12-20T12:00:00Z, or an age such as 2h [default: the newest moment]
+    #[arg(long, value_name = "MOMENT")]
+    at: Option<Moment>,
+    /// Read only this timeline [default: the newest that has the moment]
+    #[arg(long, value_name = "NUMBER")]
+    timeline: Option<u32>,
+    /// Compact only up to this revision, so that HashKV can be compared with a cluster that is compacted there [default: the moment]
+    #[arg(
+        long,
+        value_name = "REVISION",
+        allow_negative_numbers = true,
+        conflicts_with = "without"
+    )]
+    compact_revision: Option<i64>,
+    /// Leave out the keys with this prefix; may be repeated
+    #[arg(long, value_name = "PREFIX")]
+    without: Vec<std::ffi::OsString>,
+}
+
+/// The result of an export.
+#[derive(Serialize)]
+pub struct Exported {
+    revision: i64,
+    timeline: u32,
+    bytes: u64,
+    #[serde(skip)]
+    pub text: String,
+}
+
+pub async fn run(flags: Flags, bucket: &Bucket, scratch_folder: &Path) -> anyhow::Result<Exported> {
+    let folder = flags.file.parent().filter(|folder| !folder.as_os_str().is_empty());
+    let mut output = scratch_file(folder.unwrap_or(Path::new(".")))?;
+    let mut timelines = Timeline::chosen(bucket, flags.timeline).await?;
+    // After a hole, the cluster can be lost before the keeper has its next snapshot.
+    while flags.at.is_none()
+        && timelines.len() > 1
+        && let Some(last) = timelines.pop_if(|last| last.snapshots.is_empty())
+    {
+        eprintln!(
+            "timeline {} has no snapshot yet, so the newest moment is before it",
+            last.number
+        );
+    }
+    let (timeline, revision) = locate(&timelines, flags.at).await?;
+    let time_ms = if let Some(Moment::TimeMs(time_ms)) = flags.at { Some(time_ms) } else { None };
+    let snapshot =
+        timeline.download(timeline.snapshot_for(revision, time_ms)?, scratch_folder).await?;
+    let compact_revision =
+        flags.compact_revision.unwrap_or(revision).max(snapshot.compact_revision);
+    ensure!(
+        compact_revision <= revision,
+        "--compact-revision is after the moment, revision {revision}"
+    );
+
+    let mut ttls = HashMap::new();
+    let mut changes =
+        BufWriter::with_capacity(BUFFER_BYTES, scratch_file(scratch_folder)?.into_file());
+    let save = |history: History| {
+        ttls.extend(
+            history.leases.iter().map(|lease| (lease.id, lease.ttl.max(ENDED_TTL_SECONDS))),
+        );
+        Ok(write_rows(&history, &mut changes)?)
+    };
+    timeline.read(snapshot.revision, revision, save).await?;
+    let changes = changes.into_inner().map_err(std::io::IntoInnerError::into_error)?;
+
+    let without = flags.without.into_iter().map(OsStringExt::into_vec).collect();
+    let mut store = Store {
+        snapshot,
+        changes,
+        compact_revision,
+        without,
+        last: HashMap::new(),
+        leases: BTreeMap::new(),
+    };
+    let bytes = tokio::task::block_in_place(|| {
+        store.compact(&ttls)?;
+        let layout = store.build(BoltBuilder::measure())?;
+        let (mut digest, mut file) =
+            (Sha256::new(), BufWriter::with_capacity(BUFFER_BYTES, output.as_file_mut()));
+        let sink = |pages: &[u8]| {
+            digest.update(pages);
+            file.write_all(pages)
+        };
+        store.build(BoltBuilder::write(layout, sink)?)?;
+        file.write_all(&digest.finalize())?;
+        file.flush()?;
+        file.get_ref().sync_all()?;
+        anyhow::Ok(file.stream_position()?)
+    });
+    let shown = flags.file.display();
+    let bytes = bytes.with_context(|| format!("cannot write {shown}"))?;
+    output.persist(&flags.file).with_context(|| format!("cannot write {shown}"))?;
+    let text = format!(
+        "{shown}: revision {revision} of timeline {}, {}",
+        timeline.number,
+        human_bytes(bytes)
+    );
+    Ok(Exported { revision, timeline: timeline.number, bytes, text })
+}
+
+/// Appends the events of a file as rows: the key of the row and the pair, each with its length in front.
+fn write_rows(history: &History, output: &mut impl Write) -> std::io::Result<()> {
+    let mut revision = Revision::NONE;
+    for event in history.events() {
+        let sub = if event.revision() == revision.main { revision.sub + 1 } else { 0 };
+        revision = Revision::new(event.revision(), sub);
+        let pair = match event.is_deletion {
+            true => KeyValue { key: event.pair.key.clone(), ..KeyValue::default() }.encode_to_vec(),
+            false => event.pair.encode_to_vec(),
+        };
+        for part in [revision.to_key(event.is_deletion).as_bytes(), &pair] {
+            output.write_all(&part.len().to_ne_bytes())?;
+            output.write_all(part)?;
+        }
+    }
+    Ok(())
+}
+
+/// A snapshot and the changes after it.
+struct Store {
+    snapshot: Snapshot,
+    /// Rows of [`write_rows`].
+    changes: File,
+    compact_revision: i64,
+    without: Vec<Vec<u8>>,
+    /// The last change of each key up to the compact revision.
+    last: HashMap<Vec<u8>, Revision>,
+    /// The rows of the bucket `lease`.
+    leases: BTreeMap<Vec<u8>, Vec<u8>>,
+}
+
+impl Store {
+    fn rows(&self, visit: &mut RowVisitor<'_>) -> anyhow::Result<()> {
+        self.snapshot.rows(visit)?;
+        let mut input = BufReader::with_capacity(BUFFER_BYTES, &self.changes);
+        input.rewind()?;
+        let mut parts = [Vec::new(), Vec::new()];
+        while !input.fill_buf()?.is_empty() {
+            for part in &mut parts {
+                let mut length = usize::to_ne_bytes(0);
+                input.read_exact(&mut length)?;
+                part.resize(usize::from_ne_bytes(length), 0);
+                input.read_exact(part)?;
+            }
+            let (revision, is_deletion) =
+                Revision::from_key(&parts[0]).context("a temporary file is damaged")?;
+            visit(Row { revision, is_deletion, pair: &parts[1] })?;
+        }
+        Ok(())
+    }
+
+    /// Finds the rows that a compaction leaves, and the leases. `ttls` has the leases that the changes name.
+    fn compact(&mut self, ttls: &HashMap<i64, i64>) -> anyhow::Result<()> {
+        let (mut last, mut leased) = (HashMap::new(), HashMap::new());
+        self.rows(&mut |row| {
+            let key = row.key();
+            if row.revision.main <= self.compact_revision {
+                // A deletion at the compact revision stays, so that a watch can begin there.
+                match row.is_deletion && row.revision.main < self.compact_revision {
+                    true => last.remove(key),
+                    false => last.insert(key.to_vec(), row.revision),
+                };
+            }
+            match LeaseOfPair::decode(row.pair)?.lease {
+                0 => leased.remove(key),
+                id => leased.insert(key.to_vec(), id),
+            };
+            Ok(())
+        })?;
+        self.last = last;
+        self.leases = self.snapshot.file.rows("lease")?.into_iter().collect();
+        for id in leased.into_values() {
+            let row = id.to_be_bytes().to_vec();
+            let unknown = (!self.leases.contains_key(&row)).then_some(UNKNOWN_TTL_SECONDS);
+            if let Some(ttl) = ttls.get(&id).copied().or(unknown) {
+                self.leases.insert(row, Lease { id, ttl }.encode_to_vec());
+            }
+        }
+        Ok(())
+    }
+
+    fn build<S: PageSink>(&self, mut builder: BoltBuilder<S>) -> anyhow::Result<Layout> {
+        let file = &self.snapshot.file;
+        for (name, _) in file.buckets() {
+            let name = &*String::from_utf8_lossy(name);
+            builder.bucket(name)?;
+            let mut rows = match name {
+                // An alarm of the snapshot's time would block the restored cluster.
+                "key" | "alarm" => BTreeMap::new(),
+                "lease" => self.leases.clone(),
+                _ => file.rows(name)?.into_iter().collect(),
+            };
+            if name == "meta" && self.compact_revision > 0 {
+                let revision = Revision::new(self.compact_revision, 0).to_key(false);
+                rows.extend(COMPACT_ROWS.map(|row| (row.to_vec(), revision.as_bytes().to_vec())));
+            }
+            for (key, value) in &rows {
+                builder.row(key, value)?;
+            }
+            if name == "key" {
+                self.rows(&mut |row| {
+                    let key = row.key();
+                    let stays = row.revision.main > self.compact_revision
+                        || self.last.get(key) == Some(&row.revision);
+                    if stays && !self.without.iter().any(|prefix| key.starts_with(prefix)) {
+                        builder.row(row.revision.to_key(row.is_deletion).as_bytes(), row.pair)?;
+                    }
+                    Ok(())
+                })?;
+            }
+        }
+        Ok(builder.finish()?)
+    }
+}
+
+/// A pair, of which only the lease is read.
+#[derive(Message)]
+struct LeaseOfPair {
+    #[prost(int64, tag = "6")]
+    lease: i64,
+}

@@ -1,0 +1,168 @@
+//! The content of a file of changes. `history.proto` explains the fields.
+
+use metastore_proto::KeyValue;
+use prost::Message;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+/// One file of changes.
+#[derive(Clone, PartialEq, Message)]
+pub struct History {
+    #[prost(message, repeated, tag = "1")]
+    pub changes: Vec<Changes>,
+    #[prost(message, repeated, tag = "2")]
+    pub leases: Vec<Lease>,
+    #[prost(message, required, tag = "3")]
+    pub follows: Position,
+    #[prost(int64, tag = "4")]
+    pub complete_ms: i64,
+    #[prost(bool, tag = "5")]
+    pub is_restart: bool,
+}
+
+/// Revisions that the keeper received together.
+#[derive(Clone, PartialEq, Message)]
+pub struct Changes {
+    #[prost(int64, tag = "1")]
+    pub after_ms: i64,
+    #[prost(int64, tag = "2")]
+    pub until_ms: i64,
+    #[prost(message, repeated, tag = "3")]
+    pub events: Vec<Event>,
+}
+
+/// An `mvccpb.Event` whose pairs are decoded.
+#[derive(Clone, PartialEq, Message)]
+pub struct Event {
+    #[prost(bool, tag = "1")]
+    pub is_deletion: bool,
+    #[prost(message, required, tag = "2")]
+    pub pair: KeyValue,
+    #[prost(message, optional, tag = "3")]
+    pub previous: Option<KeyValue>,
+}
+
+/// A lease with its granted time to live.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct Lease {
+    #[prost(int64, tag = "1")]
+    pub id: i64,
+    #[prost(int64, tag = "2")]
+    pub ttl: i64,
+}
+
+/// A revision of one history.
+#[derive(Clone, Copy, PartialEq, Message, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Position {
+    #[prost(uint64, tag = "1")]
+    pub cluster_id: u64,
+    #[prost(int64, tag = "2")]
+    pub revision: i64,
+    #[prost(uint64, tag = "3")]
+    pub digest: u64,
+}
+
+impl Position {
+    /// Returns the position of a revision, whose events are among these.
+    pub fn of<'a>(cluster_id: u64, revision: i64, events: impl Iterator<Item = &'a Event>) -> Self {
+        let mut hash = Sha256::new();
+        for event in events.filter(|event| event.revision() == revision) {
+            hash.update(event.pair.encode_length_delimited_to_vec());
+        }
+        let digest = hash.finalize()[..8].iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte));
+        Self { cluster_id, revision, digest }
+    }
+}
+
+impl Event {
+    pub fn revision(&self) -> i64 {
+        self.pair.mod_revision
+    }
+
+    /// Whether the key had a value before, which a compaction had removed when the event was sent.
+    pub fn lacks_previous(&self) -> bool {
+        self.previous.is_none() && (self.is_deletion || self.pair.version > 1)
+    }
+}
+
+impl History {
+    pub fn events(&self) -> impl DoubleEndedIterator<Item = &Event> {
+        self.changes.iter().flat_map(|changes| &changes.events)
+    }
+
+    /// Returns the last revision; in an empty file the one that it follows.
+    pub fn last_revision(&self) -> i64 {
+        self.events().next_back().map_or(self.follows.revision, Event::revision)
+    }
+
+    /// Returns the position of the last revision.
+    pub fn end(&self) -> Position {
+        self.position(self.last_revision()).unwrap_or(self.follows)
+    }
+
+    /// Returns the position of a revision of this file, or of the one that it follows.
+    pub fn position(&self, revision: i64) -> Option<Position> {
+        if revision == self.follows.revision {
+            return Some(self.follows);
+        }
+        let is_here = (self.follows.revision..=self.last_revision()).contains(&revision);
+        is_here.then(|| Position::of(self.follows.cluster_id, revision, self.events()))
+    }
+
+    /// Removes the changes up to this revision, if the file has it.
+    pub fn drop_until(&mut self, revision: i64) {
+        let Some(position) = self.position(revision) else { return };
+        self.follows = position;
+        self.changes.retain_mut(|changes| {
+            changes.events.retain(|event| event.revision() > revision);
+            !changes.events.is_empty()
+        });
+    }
+
+    /// Adds the file that follows this one.
+    pub fn append(&mut self, next: Self) {
+        self.changes.extend(next.changes);
+        self.leases.extend(next.leases);
+        self.leases.sort_by_key(|lease| (lease.id, -lease.ttl));
+        self.leases.dedup_by_key(|lease| lease.id);
+        self.complete_ms = self.complete_ms.max(next.complete_ms);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use prost_reflect::{DescriptorPool, DynamicMessage};
+
+    use super::*;
+
+    #[test]
+    fn history_proto_describes_a_file() {
+        let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));
+        let files =
+            protox::compile(["history.proto"], [folder, &folder.join("../../proto/etcd")]).unwrap();
+        let message = DescriptorPool::from_file_descriptor_set(files)
+            .unwrap()
+            .get_message_by_name("metastore.history.History");
+        let pair = KeyValue { key: "k".into(), mod_revision: 5, ..KeyValue::default() };
+        let event = Event { is_deletion: true, pair: pair.clone(), previous: Some(pair) };
+        let history = History {
+            changes: vec![Changes { after_ms: 1, until_ms: 2, events: vec![event] }],
+            leases: vec![Lease { id: 6, ttl: 7 }],
+            follows: Position { cluster_id: 3, revision: 4, digest: 8 },
+            complete_ms: 9,
+            is_restart: true,
+        };
+        let read =
+            DynamicMessage::decode(message.unwrap(), history.encode_to_vec().as_slice()).unwrap();
+        let pair = serde_json::json!({"key": "aw==", "modRevision": "5"});
+        let expected = serde_json::json!({
+            "changes": [{"afterMs": "1", "untilMs": "2", "events": [{"type": "DELETE", "kv": pair, "prevKv": pair}]}],
+            "leases": [{"id": "6", "ttl": "7"}],
+            "follows": {"clusterId": "3", "revision": "4", "digest": "8"},
+            "completeMs": "9",
+            "isRestart": true,
+        });
+        assert_eq!(serde_json::to_value(read).unwrap(), expected);
+    }
+}

@@ -1,0 +1,217 @@
+//! `keep`: writes every change of a cluster into a bucket.
+//!
+//! ```text
+//! cluster ─► record ─► spool (disk) ─► upload ─► bucket ◄─ maintain: snapshots, joins, retention
+//! ```
+
+mod maintain;
+mod progress;
+mod record;
+mod spool;
+mod upload;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use axum::routing::get;
+use axum::{Json, Router};
+use metastore_object_stores::{Location, Service};
+use prometheus::{Gauge, Registry, TextEncoder};
+use sha2::{Digest, Sha256};
+use tokio::net::TcpListener;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+use self::progress::Keeper;
+use self::spool::Spool;
+use self::upload::Uploader;
+use crate::bucket::Bucket;
+use crate::cluster::Cluster;
+use crate::text::{self, now_ms};
+use crate::timeline::End;
+
+/// How long the start waits for the bucket, and how long the end does.
+const BUCKET_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The flags of `keep`.
+#[derive(clap::Args)]
+pub struct Flags {
+    /// Where the history is kept: s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or a folder
+    #[arg(long, value_name = "LOCATION")]
+    to: String,
+    /// How far back each moment can be restored. Older files are deleted
+    #[arg(long, default_value = "720h", value_parser = text::duration, value_name = "DURATION")]
+    keep: Duration,
+    /// Time between two uploads, at least 100ms. The loss of all members costs the changes of this time and of one upload
+    #[arg(long, default_value = "5s", value_parser = interval, value_name = "DURATION")]
+    interval: Duration,
+    /// Time between two joins of small files. Snapshots are taken after 1 to 24 of these, the sooner the more has changed
+    #[arg(long, default_value = "1h", value_parser = interval, value_name = "DURATION")]
+    join_interval: Duration,
+    /// Folder in which changes wait while the bucket is away. It also needs room for one snapshot [default: a folder in
+    /// ~/.local/state/metastore-history]
+    #[arg(long, value_name = "FOLDER")]
+    spool_dir: Option<PathBuf>,
+    /// Most bytes of waiting changes. Later changes stay in the cluster, and a compaction there makes a hole
+    #[arg(long, default_value_t = 2 << 30, value_name = "BYTES")]
+    spool_bytes: u64,
+    /// Serve /metrics, /status and /healthz at this address, without TLS. They show no keys [default: nowhere]
+    #[arg(long, value_name = "HOST:PORT")]
+    listen: Option<String>,
+    /// Format of the log on stderr
+    #[arg(long, default_value = "text", value_parser = ["text", "json"], value_name = "FORMAT")]
+    log_format: String,
+}
+
+fn interval(text: &str) -> Result<Duration, String> {
+    let allowed = Duration::from_millis(100)..=Duration::from_secs(24 * 3600);
+    Some(text::duration(text)?)
+        .filter(|found| allowed.contains(found))
+        .ok_or("use 100ms to 24h".to_owned())
+}
+
+impl Flags {
+    fn spool_folder(&self) -> Option<PathBuf> {
+        let home = || Some(PathBuf::from(std::env::var_os("HOME")?).join(".local/state"));
+        let state = std::env::var_os("XDG_STATE_HOME").map(PathBuf::from).or_else(home);
+        let name: String =
+            Sha256::digest(&self.to)[..8].iter().map(|byte| format!("{byte:02x}")).collect();
+        self.spool_dir.clone().or(state.map(|state| state.join("metastore-history").join(name)))
+    }
+}
+
+/// Keeps the history until SIGTERM or SIGINT.
+pub async fn run(flags: Flags, cluster: Cluster, key: Option<String>) -> anyhow::Result<()> {
+    use std::io::IsTerminal;
+    let log =
+        tracing_subscriber::fmt().with_writer(std::io::stderr).with_target(false).with_env_filter(
+            tracing_subscriber::EnvFilter::try_from_default_env()
+                .unwrap_or_else(|_| "info,object_store=warn".into()),
+        );
+    match flags.log_format.as_str() {
+        "json" => log.json().flatten_event(true).init(),
+        _ => log.with_ansi(std::io::stderr().is_terminal()).init(),
+    }
+    let location = Location::parse(&flags.to)?;
+    if location.service == Service::Folder {
+        use std::os::unix::fs::DirBuilderExt;
+        let created =
+            std::fs::DirBuilder::new().recursive(true).mode(0o700).create(location.bucket);
+        created.with_context(|| format!("cannot create the folder {}", location.bucket))?;
+    }
+    let bucket = Bucket { store: location.open()?, key };
+    // Fails for a file that has no key.
+    bucket.encode(&crate::format::History::default())?;
+    let spool_folder = flags.spool_folder().context("HOME is not set; give --spool-dir")?;
+    let keeper = Arc::new(Keeper {
+        cluster,
+        bucket,
+        spool: Spool::open(&spool_folder, flags.spool_bytes)?,
+        interval: flags.interval,
+        join_interval: flags.join_interval,
+        retention: flags.keep,
+        started_ms: now_ms(),
+        progress: Default::default(),
+    });
+    if let Some(address) = &flags.listen {
+        let listener = TcpListener::bind(address)
+            .await
+            .with_context(|| format!("cannot listen at {address}"))?;
+        tokio::spawn(axum::serve(listener, pages(keeper.clone())).into_future());
+    }
+    tracing::info!(to = flags.to, is_encrypted = keeper.bucket.key.is_some(), spool = %spool_folder.display(), "keeping the history");
+
+    let (mut terminate, mut interrupt) =
+        (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let stop = CancellationToken::new();
+    let deadline = async {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+        stop.cancel();
+        tokio::time::sleep(BUCKET_TIMEOUT).await;
+        tracing::warn!(
+            bytes = keeper.spool.bytes(),
+            "stopping with changes that wait in the spool"
+        );
+    };
+    // Its own task: it reads whole snapshots.
+    let maintainer = keeper.clone();
+    let maintenance = tokio::spawn(async move { maintain::run(&maintainer).await });
+    tokio::select! {
+        () = copy(&keeper, &stop) => {}
+        () = deadline => {}
+        ended = maintenance => ended?,
+    }
+    Ok(())
+}
+
+/// Records and uploads, until all changes before `stop` are in the bucket.
+async fn copy(keeper: &Keeper, stop: &CancellationToken) {
+    let mut uploader = Uploader::new(keeper);
+    let waiting = keeper
+        .spool
+        .newest()
+        .and_then(|file| keeper.bucket.decode(&file.name, &keeper.spool.read(&file)).ok());
+    let mut start = match waiting {
+        Some(file) => Some(End { position: file.end(), complete_ms: file.complete_ms }),
+        None => timeout(BUCKET_TIMEOUT, uploader.end()).await.ok().and_then(Result::ok).flatten(),
+    };
+    loop {
+        let record = async {
+            record::run(keeper, start, stop).await;
+            upload::drained(keeper).await;
+        };
+        tokio::select! {
+            () = record => return,
+            end = uploader.run() => start = Some(end),
+        }
+        while keeper.spool.pop() {}
+    }
+}
+
+fn pages(keeper: Arc<Keeper>) -> Router {
+    let of_status = keeper.clone();
+    Router::new()
+        .route("/healthz", get(async || "ok\n"))
+        .route("/status", get(move || std::future::ready(Json(of_status.status()))))
+        .route(
+            "/metrics",
+            get(move || std::future::ready(metrics(&keeper).map_err(|error| error.to_string()))),
+        )
+}
+
+fn metrics(keeper: &Keeper) -> prometheus::Result<String> {
+    let status = keeper.status();
+    let is_spare = keeper.progress.lock().is_spare;
+    let registry = Registry::new();
+    for (name, help, value) in [
+        (
+            "lag_seconds",
+            "Age of the oldest change that may be missing from the bucket.",
+            status.lag_seconds,
+        ),
+        ("revision", "Newest revision in the bucket.", status.revision as f64),
+        ("holes", "Holes between the kept timelines.", status.holes as f64),
+        (
+            "spool_bytes",
+            "Size of the changes that wait for their upload.",
+            keeper.spool.bytes() as f64,
+        ),
+        (
+            "failing",
+            "1 while a task of the keeper fails; its log says why.",
+            f64::from(!status.error.is_empty()),
+        ),
+        ("spare", "1 while another keeper writes the history.", f64::from(is_spare)),
+    ] {
+        let gauge = Gauge::new(format!("metastore_history_{name}"), help)?;
+        gauge.set(value);
+        registry.register(Box::new(gauge))?;
+    }
+    TextEncoder::new().encode_to_string(&registry.gather())
+}

@@ -1,0 +1,273 @@
+//! The rare work on a history: takes snapshots, joins small files, and deletes old ones.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use futures::{StreamExt, TryStreamExt, stream};
+use metastore_object_stores::artifact;
+use prost::Message;
+use tokio::time::sleep;
+
+use super::progress::{GONE_INTERVALS, Keeper, SEEN_INTERVALS};
+use crate::bucket::{Bucket, Unreadable};
+use crate::cluster::CALLS_AT_ONCE;
+use crate::format::History;
+use crate::snapshot::{Snapshot, scratch_file};
+use crate::status::Status;
+use crate::text::{milliseconds, now_ms};
+use crate::timeline::Timeline;
+
+/// A joined file ends at this size, before compression.
+const JOINED_BYTES: usize = 64 << 20;
+/// A snapshot is due when the changes after the last one are so many times as large.
+const CHANGES_PER_SNAPSHOT: u64 = 4;
+/// With any change, a snapshot is due after so many intervals of joining: a day.
+const JOINS_PER_SNAPSHOT: u32 = 24;
+/// A spare leaves a snapshot to the other keeper for so many intervals: ten minutes.
+const SPARE_INTERVALS: u32 = 120;
+const TICK: Duration = Duration::from_millis(500);
+
+const SNAPSHOT: &str = "keep a snapshot";
+const TIDY: &str = "join and delete files";
+
+/// Does this work for ever.
+pub async fn run(keeper: &Keeper) {
+    let intervals_ms = |count: u32| milliseconds(keeper.interval * count);
+    let mut listed: Option<(Timeline, u64)> = None;
+    let (mut next_check_ms, mut next_tidy_ms, mut failures) = (0, 0, 0);
+    let mut due_since_ms = None;
+    loop {
+        sleep(TICK).await;
+        let (stored, is_spare) = {
+            let progress = keeper.progress.lock();
+            (progress.stored, progress.is_spare)
+        };
+        let Some((number, end)) = stored else { continue };
+        let is_new = listed.as_ref().is_some_and(|(timeline, _)| timeline.number != number);
+        if now_ms() < next_check_ms && !is_new {
+            continue;
+        }
+        listed.take_if(|_| is_new);
+
+        let snapshot = async {
+            let users_version = keeper.cluster.users_version().await?;
+            let is_due = |(timeline, uploaded_bytes): &(Timeline, u64)| {
+                let newer_bytes = keeper.progress.lock().uploaded_bytes - uploaded_bytes;
+                is_snapshot_due(
+                    keeper,
+                    timeline,
+                    end.position.revision,
+                    newer_bytes,
+                    &users_version,
+                )
+            };
+            // The other keeper may have taken it.
+            if listed.as_ref().is_none_or(is_due) {
+                listed = Some(list(keeper, number).await?);
+            }
+            if !listed.as_ref().is_some_and(is_due) {
+                due_since_ms = None;
+            } else if !is_spare
+                || now_ms() - *due_since_ms.get_or_insert(now_ms()) > intervals_ms(SPARE_INTERVALS)
+            {
+                take_snapshot(keeper, number, &users_version).await?;
+                listed = Some(list(keeper, number).await?);
+            }
+            anyhow::Ok(())
+        };
+        let error = snapshot.await.err();
+        keeper.report(SNAPSHOT, error.as_ref());
+        // A snapshot that fails at its end has cost the cluster as much as a whole one.
+        failures = if error.is_some() { failures + 1 } else { 0 };
+        let pause = if failures > 0 { 1 << failures.min(7) } else { SEEN_INTERVALS };
+        next_check_ms = now_ms() + intervals_ms(pause);
+
+        if now_ms() >= next_tidy_ms {
+            next_tidy_ms = now_ms() + milliseconds(keeper.join_interval);
+            let tidy = async {
+                if !is_spare {
+                    tidy(keeper).await?;
+                }
+                list(keeper, number).await
+            };
+            let tidied = tidy.await;
+            keeper.report(TIDY, tidied.as_ref().err());
+            listed = tidied.ok();
+        }
+    }
+}
+
+/// Lists the bucket. Returns a timeline, and how much this keeper had uploaded by then.
+async fn list(keeper: &Keeper, number: u32) -> anyhow::Result<(Timeline, u64)> {
+    let timelines = Timeline::all(&keeper.bucket).await?;
+    let mut progress = keeper.progress.lock();
+    progress.listed = Status::of(&timelines);
+    let timeline = timelines.into_iter().find(|timeline| timeline.number == number);
+    Ok((
+        timeline.with_context(|| format!("timeline {number} has gone from the bucket"))?,
+        progress.uploaded_bytes,
+    ))
+}
+
+/// `newer_bytes` are the changes that were uploaded after the timeline was listed.
+fn is_snapshot_due(
+    keeper: &Keeper,
+    timeline: &Timeline,
+    revision: i64,
+    newer_bytes: u64,
+    users_version: &str,
+) -> bool {
+    let Some(last) = timeline.snapshots.last() else { return true };
+    let later = timeline.changes.iter().filter(|file| file.first_revision > last.revision);
+    let bytes = later.map(|file| file.bytes).sum::<u64>() + newer_bytes;
+    let joins = if bytes >= last.bytes * CHANGES_PER_SNAPSHOT { 1 } else { JOINS_PER_SNAPSHOT };
+    // Only a snapshot has the hashes of passwords.
+    last.users_version != users_version
+        || revision > last.revision
+            && now_ms() - last.time_ms >= milliseconds(keeper.join_interval * joins)
+}
+
+async fn take_snapshot(keeper: &Keeper, timeline: u32, users_version: &str) -> anyhow::Result<()> {
+    let Keeper { bucket, cluster, spool, .. } = keeper;
+    let file = scratch_file(&spool.folder)?;
+    cluster.save_snapshot(file.as_file()).await?;
+    let time_ms = now_ms();
+    // A snapshot is newer than any revision that was asked for before it, so only the file has its revision.
+    let revision = tokio::task::block_in_place(|| Snapshot::open(file.path()))?.revision;
+    // The cluster may have been restored. While the bucket is away, only the waiting files have a revision that is not compacted.
+    let stored = keeper.progress.lock().stored.filter(|(number, _)| *number == timeline);
+    let is_same_history = match stored {
+        Some((_, end)) => cluster.has_position(end.position).await?,
+        None => false,
+    };
+    ensure!(is_same_history, "the cluster does not have the end of timeline {timeline}");
+    let name = bucket.snapshot_name(timeline, revision, time_ms, users_version)?;
+    let (bytes, _) =
+        artifact::upload(bucket.store.clone(), name, bucket.key.clone(), file.reopen()?).await?;
+    tracing::info!(timeline, revision, bytes, "kept a snapshot");
+    Ok(())
+}
+
+/// Joins the small files of all timelines, and deletes the files that no moment of the retention needs.
+async fn tidy(keeper: &Keeper) -> anyhow::Result<()> {
+    let timelines = Timeline::all(&keeper.bucket).await?;
+    // A spare looks for the newest files by their names.
+    let before_ms =
+        now_ms() - milliseconds((keeper.interval * 2 * GONE_INTERVALS).min(keeper.join_interval));
+    for timeline in &timelines {
+        join(timeline, before_ms).await?;
+    }
+    let cutoff_ms = now_ms().saturating_sub(milliseconds(keeper.retention));
+    delete(&keeper.bucket, expired(&Timeline::all(&keeper.bucket).await?, cutoff_ms)).await
+}
+
+/// Deletes files, the earlier ones first. With Object Lock that fails, and is tried again in an hour.
+async fn delete(bucket: &Bucket, steps: Vec<Vec<String>>) -> anyhow::Result<()> {
+    for names in steps {
+        let deletions = stream::iter(names).map(|name| async move { bucket.delete(&name).await });
+        deletions.buffered(CALLS_AT_ONCE).try_collect::<()>().await?;
+    }
+    Ok(())
+}
+
+/// Joins the small files that were written before a time. A damaged one stays, and a new joined file begins after it.
+async fn join(timeline: &Timeline, before_ms: i64) -> anyhow::Result<()> {
+    let bucket = &timeline.bucket;
+    let small: Vec<_> = timeline
+        .changes
+        .iter()
+        .filter(|file| !file.is_joined)
+        .take_while(|file| file.written_ms < before_ms)
+        .collect();
+    let mut end = 0;
+    if let Some(last) = timeline.changes.iter().rfind(|file| file.is_joined && !small.is_empty()) {
+        end = readable(bucket, &last.name).await?.map_or(0, |history| history.last_revision());
+    }
+    let (mut joined, mut bytes, mut names): (Option<History>, _, _) = (None, 0, Vec::new());
+    for file in small {
+        let Some(mut history) = readable(bucket, &file.name).await? else { continue };
+        if history.last_revision() > end {
+            history.drop_until(end);
+            if joined
+                .as_ref()
+                .is_some_and(|joined| joined.end() != history.follows || bytes >= JOINED_BYTES)
+            {
+                replace(timeline, joined.take(), std::mem::take(&mut names)).await?;
+                bytes = 0;
+            }
+            (end, bytes) = (history.last_revision(), bytes + history.encoded_len());
+            match &mut joined {
+                Some(joined) => joined.append(history),
+                None => joined = Some(history),
+            }
+        }
+        names.push(file.name.clone());
+    }
+    replace(timeline, joined, names).await
+}
+
+/// Reads a file. `None`: it has gone, or is damaged.
+async fn readable(bucket: &Bucket, name: &str) -> anyhow::Result<Option<History>> {
+    match bucket.read(name).await {
+        Err(error) if error.is::<Unreadable>() => {
+            tracing::warn!(%error, "leaving a file as it is");
+            Ok(None)
+        }
+        read => read,
+    }
+}
+
+/// Writes a joined file, reads it back, and deletes the small ones.
+async fn replace(
+    timeline: &Timeline,
+    joined: Option<History>,
+    names: Vec<String>,
+) -> anyhow::Result<()> {
+    let bucket = &timeline.bucket;
+    if let Some(joined) = joined {
+        let name = bucket.changes_name(timeline.number, true, joined.follows.revision + 1);
+        bucket.create(&name, bucket.encode(&joined)?).await?;
+        ensure!(bucket.read(&name).await? == Some(joined), "another keeper has written {name}");
+    }
+    delete(bucket, vec![names]).await
+}
+
+/// Returns the names of the files that no moment after a time needs, in steps. After each step the rest is a valid history.
+fn expired(timelines: &[Timeline], cutoff_ms: i64) -> Vec<Vec<String>> {
+    let mut steps = Vec::new();
+    for (position, timeline) in timelines.iter().enumerate() {
+        let Timeline { number, changes, snapshots, .. } = timeline;
+        let replaces =
+            |later: &Timeline| later.begin.time_ms <= cutoff_ms && !later.snapshots.is_empty();
+        let is_over = timelines[position + 1..].iter().any(replaces);
+        let (old_snapshots, old_changes) =
+            match snapshots.iter().rposition(|file| file.time_ms <= cutoff_ms) {
+                _ if is_over => (snapshots.len(), changes.len()),
+                // A file ends where the next one begins. A small file inside a joined one does not end that.
+                Some(base) => {
+                    let is_before = |file: &&crate::bucket::ChangeFile| {
+                        file.first_revision <= snapshots[base].revision + 1
+                    };
+                    (
+                        base,
+                        changes
+                            .iter()
+                            .take_while(is_before)
+                            .enumerate()
+                            .filter(|(_, file)| file.is_joined)
+                            .last()
+                            .map_or(0, |(position, _)| position),
+                    )
+                }
+                None => (0, 0),
+            };
+        steps.push(snapshots[..old_snapshots].iter().map(|file| file.name.clone()).collect());
+        steps.push(changes[..old_changes].iter().map(|file| file.name.clone()).collect());
+        if is_over {
+            steps.extend(
+                ["seen.json", "timeline.json"].map(|name| vec![format!("{number:06}/{name}")]),
+            );
+        }
+    }
+    steps
+}

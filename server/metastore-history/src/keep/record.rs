@@ -1,0 +1,220 @@
+//! Watches the cluster, and writes its changes into the spool. This works without the bucket.
+
+use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::pin::pin;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use futures::{StreamExt, stream};
+use metastore_revision_model::KeyRange;
+use prost::Message;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, MissedTickBehavior, sleep};
+use tokio_util::sync::CancellationToken;
+
+use super::progress::{Keeper, SEEN_INTERVALS};
+use crate::cluster::CALLS_AT_ONCE;
+use crate::format::{Changes, Event, History, Lease};
+use crate::text::{milliseconds, now_ms};
+use crate::timeline::End;
+
+/// A file ends early at this size.
+const FILE_BYTES: usize = 16 << 20;
+/// How often the keeper asks for the newest revision, and how many responses it keeps while its watch is behind.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const POLLS_MAX: usize = 3600;
+/// How long a watch may send nothing although the cluster has changes. It doubles, because a large revision can take longer.
+const SILENCE: Duration = Duration::from_secs(15);
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// How long a file waits for the times to live of its leases, and how many of them the keeper remembers.
+const LEASES_TIMEOUT: Duration = Duration::from_secs(2);
+const LEASES_MAX: usize = 100_000;
+
+const WATCH: &str = "watch the cluster";
+const SPOOL: &str = "add a waiting file";
+
+/// Records the changes after `start`, or from now on, until `stop`. All that it has received is in the spool when it returns.
+pub async fn run(keeper: &Keeper, start: Option<End>, stop: &CancellationToken) {
+    let (files, queue) = mpsc::channel(1);
+    let file = start.map(|end| History {
+        follows: end.position,
+        complete_ms: end.complete_ms,
+        ..History::default()
+    });
+    let mut recorder = Recorder { keeper, files, file, bytes: 0, silence: SILENCE };
+    let record = async move {
+        while let Some(Err(error)) = stop.run_until_cancelled(recorder.watch()).await {
+            recorder.end_file_with_changes().await;
+            keeper.report(WATCH, Some(&error));
+            sleep(RETRY_PAUSE).await;
+        }
+        recorder.end_file_with_changes().await;
+    };
+    tokio::join!(record, write_files(keeper, queue));
+}
+
+struct Recorder<'a> {
+    keeper: &'a Keeper,
+    files: mpsc::Sender<History>,
+    /// The file that is being filled.
+    file: Option<History>,
+    bytes: usize,
+    silence: Duration,
+}
+
+impl Recorder<'_> {
+    /// Sends the file on, and begins the next one. While the spool is full this waits, and the member holds the changes back.
+    async fn end_file(&mut self) {
+        if let (Ok(room), Some(file)) = (self.files.reserve().await, &mut self.file) {
+            let next = History {
+                follows: file.end(),
+                complete_ms: file.complete_ms,
+                ..History::default()
+            };
+            room.send(std::mem::replace(file, next));
+            self.bytes = 0;
+        }
+    }
+
+    async fn end_file_with_changes(&mut self) {
+        if self.bytes > 0 {
+            self.end_file().await;
+        }
+    }
+
+    /// Runs one watch until it fails.
+    async fn watch(&mut self) -> anyhow::Result<()> {
+        let Keeper { cluster, interval, .. } = self.keeper;
+        let all = KeyRange::all();
+        let continues = match &self.file {
+            Some(file) => cluster.has_position(file.follows).await?,
+            None => false,
+        };
+        if !continues {
+            let complete_ms = now_ms();
+            let follows = cluster.position(cluster.header(&all).await?.revision).await?;
+            let follows = follows.context("the newest revision was compacted at once")?;
+            self.file =
+                Some(History { follows, complete_ms, is_restart: true, ..History::default() });
+        }
+        let start = self.file.get_or_insert_default().follows;
+        let mut watch = cluster.watch(&all, start.revision + 1).await?;
+        self.end_file().await;
+
+        let mut polls = pin!(stream::repeat(()).then(|()| async {
+            sleep(POLL_INTERVAL.min(*interval)).await;
+            (now_ms(), cluster.header(&all).await)
+        }));
+        // Each is a time, and a revision that had every change up to it.
+        let mut unconfirmed: VecDeque<(i64, i64, Instant)> = VecDeque::new();
+        let mut polled_revision = start.revision;
+        let mut ticks = tokio::time::interval_at(Instant::now() + *interval, *interval);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let (mut idle_ticks, mut until_ms) = (0, 0);
+        loop {
+            let mut is_due = false;
+            let file = self.file.get_or_insert_default();
+            tokio::select! {
+                events = watch.next() => {
+                    let events = events?;
+                    ensure_dense(file.last_revision(), &events)?;
+                    self.bytes += events.iter().map(Message::encoded_len).sum::<usize>();
+                    until_ms = now_ms().max(until_ms).max(file.complete_ms);
+                    match file.changes.last_mut().filter(|last| last.until_ms == until_ms) {
+                        Some(last) => last.events.extend(events),
+                        None => file.changes.push(Changes { after_ms: file.complete_ms, until_ms, events }),
+                    }
+                    (idle_ticks, self.silence) = (0, SILENCE);
+                }
+                Some((asked_ms, header)) = polls.next() => {
+                    let header = header?;
+                    ensure!(
+                        header.cluster_id == start.cluster_id && header.revision >= polled_revision,
+                        "the endpoints lead to another cluster now"
+                    );
+                    polled_revision = header.revision;
+                    if unconfirmed.len() < POLLS_MAX {
+                        unconfirmed.push_back((asked_ms, header.revision, Instant::now()));
+                    }
+                    let waits = unconfirmed.front().filter(|(_, revision, _)| *revision > file.last_revision());
+                    if waits.is_some_and(|(.., since)| watch.received.max(*since).elapsed() > self.silence) {
+                        self.silence *= 2;
+                        anyhow::bail!("the member does not send revision {}", file.last_revision() + 1);
+                    }
+                    self.keeper.report(WATCH, None);
+                }
+                _ = ticks.tick() => {
+                    // An empty file moves the end of the history: once after the last change, and then rarely.
+                    is_due = self.bytes > 0 || idle_ticks % SEEN_INTERVALS == 1;
+                    idle_ticks += 1;
+                }
+            }
+            while let Some(&(asked_ms, revision, _)) = unconfirmed.front()
+                && revision <= file.last_revision()
+            {
+                unconfirmed.pop_front();
+                file.complete_ms = file.complete_ms.max(asked_ms);
+                if revision <= file.follows.revision {
+                    self.keeper.confirm(file.follows, asked_ms);
+                }
+            }
+            if is_due || self.bytes >= FILE_BYTES {
+                self.end_file().await;
+            }
+        }
+    }
+}
+
+/// Fails unless the events continue a revision without a gap. Some versions of etcd have lost events.
+fn ensure_dense(mut last: i64, events: &[Event]) -> anyhow::Result<()> {
+    for revision in
+        events.chunk_by(|a, b| a.revision() == b.revision()).map(|same| same[0].revision())
+    {
+        ensure!(revision == last + 1, "the member has sent revision {revision} after {last}");
+        last = revision;
+    }
+    Ok(())
+}
+
+async fn write_files(keeper: &Keeper, mut queue: mpsc::Receiver<History>) {
+    let mut ttls = HashMap::new();
+    while let Some(mut file) = queue.recv().await {
+        file.leases = leases(keeper, &file, &mut ttls).await;
+        let stored = keeper.bucket.encode(&file);
+        let push = || match &stored {
+            Ok(stored) => keeper.spool.push(&keeper.bucket.extension(), stored),
+            Err(error) => Err(anyhow::anyhow!("{error:#}")),
+        };
+        while let Err(error) = push() {
+            keeper.report(SPOOL, Some(&error));
+            sleep(RETRY_PAUSE).await;
+        }
+        keeper.report(SPOOL, None);
+    }
+}
+
+/// Returns the leases that a file names, as far as the cluster reports them in time. `ttls` has those of earlier files.
+async fn leases(
+    keeper: &Keeper,
+    file: &History,
+    ttls: &mut HashMap<i64, (i64, i64)>,
+) -> Vec<Lease> {
+    let ids: BTreeSet<_> =
+        file.events().map(|event| event.pair.lease).filter(|id| *id != 0).collect();
+    // A client can grant an id again after its lease has ended.
+    let now = now_ms();
+    let lifetime_ms = |ttl: i64| milliseconds(Duration::from_secs(ttl.unsigned_abs()));
+    ttls.retain(|_, (ttl, asked_ms)| now - *asked_ms < lifetime_ms(*ttl));
+    if ttls.len() > LEASES_MAX {
+        ttls.clear();
+    }
+    let unknown: Vec<i64> = ids.iter().copied().filter(|id| !ttls.contains_key(id)).collect();
+    let asked =
+        stream::iter(unknown).map(|id| async move { (id, keeper.cluster.lease_ttl(id).await) });
+    let mut responses =
+        pin!(asked.buffer_unordered(CALLS_AT_ONCE).take_until(sleep(LEASES_TIMEOUT)));
+    while let Some((id, ttl)) = responses.next().await {
+        ttls.extend(ttl.map(|ttl| (id, (ttl.unwrap_or(0), now))));
+    }
+    ids.into_iter().filter_map(|id| Some(Lease { id, ttl: ttls.get(&id)?.0 })).collect()
+}

@@ -1,0 +1,112 @@
+//! The folder in which files of changes wait for their upload, compressed and encrypted as in the bucket.
+//!
+//! Nothing here is synced: after a crash the keeper gets the changes of a damaged file from the cluster again, or names a hole.
+
+use std::collections::VecDeque;
+use std::fs::{self, DirBuilder, File};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, ensure};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use crate::snapshot::SCRATCH_PREFIX;
+
+const PREFIX: &str = "waiting-";
+
+/// A file that waits.
+#[derive(Clone, Debug)]
+pub struct Waiting {
+    number: u64,
+    bytes: u64,
+    pub name: String,
+    pub written: Instant,
+}
+
+/// The queue of waiting files.
+pub struct Spool {
+    pub folder: PathBuf,
+    bytes_max: u64,
+    files: Mutex<VecDeque<Waiting>>,
+    added: Notify,
+    _lock: File,
+}
+
+impl Spool {
+    /// Opens the folder, with the files that an earlier process has left.
+    pub fn open(folder: &Path, bytes_max: u64) -> anyhow::Result<Self> {
+        let cannot =
+            || format!("cannot use the folder {}; give another --spool-dir", folder.display());
+        DirBuilder::new().recursive(true).mode(0o700).create(folder).with_context(cannot)?;
+        let lock = File::create(folder.join("lock")).with_context(cannot)?;
+        lock.try_lock().context("another keeper uses it").with_context(cannot)?;
+        let mut files = Vec::new();
+        for entry in fs::read_dir(folder).with_context(cannot)? {
+            let entry = entry?;
+            let name = entry.file_name().to_string_lossy().into_owned();
+            if name.starts_with(SCRATCH_PREFIX) {
+                fs::remove_file(entry.path())?;
+            } else if let Some(rest) = name.strip_prefix(PREFIX)
+                && let Some(Ok(number)) = rest.split('.').next().map(str::parse)
+            {
+                files.push(Waiting {
+                    number,
+                    bytes: entry.metadata()?.len(),
+                    name,
+                    written: Instant::now(),
+                });
+            }
+        }
+        files.sort_by_key(|file| file.number);
+        let files = Mutex::new(files.into());
+        Ok(Self { folder: folder.to_owned(), bytes_max, files, added: Notify::new(), _lock: lock })
+    }
+
+    pub fn bytes(&self) -> u64 {
+        self.files.lock().iter().map(|file| file.bytes).sum()
+    }
+
+    /// Adds a file at the end. Only one task may do so.
+    pub fn push(&self, extension: &str, content: &[u8]) -> anyhow::Result<()> {
+        let (bytes, used) = (content.len() as u64, self.bytes());
+        ensure!(
+            used == 0 || used + bytes <= self.bytes_max,
+            "the waiting files have reached --spool-bytes"
+        );
+        let number = self.newest().map_or(0, |file| file.number + 1);
+        let name = format!("{PREFIX}{number:012}{extension}");
+        let path = self.folder.join(&name);
+        fs::write(&path, content).with_context(|| format!("cannot write {}", path.display()))?;
+        self.files.lock().push_back(Waiting { number, bytes, name, written: Instant::now() });
+        self.added.notify_one();
+        Ok(())
+    }
+
+    pub fn newest(&self) -> Option<Waiting> {
+        self.files.lock().back().cloned()
+    }
+
+    /// Waits until there is a file, and returns the oldest.
+    pub async fn oldest(&self) -> Waiting {
+        loop {
+            if let Some(file) = self.files.lock().front() {
+                return file.clone();
+            }
+            self.added.notified().await;
+        }
+    }
+
+    /// Returns the content of a file; nothing if it cannot be read, which then counts as damage.
+    pub fn read(&self, file: &Waiting) -> Vec<u8> {
+        fs::read(self.folder.join(&file.name)).unwrap_or_default()
+    }
+
+    /// Removes the oldest file. Returns whether there was one.
+    pub fn pop(&self) -> bool {
+        let mut files = self.files.lock();
+        // A file that stays is uploaded again after a restart, which does no harm.
+        files.pop_front().map(|file| fs::remove_file(self.folder.join(file.name))).is_some()
+    }
+}

@@ -1,0 +1,309 @@
+//! Moves the waiting files into the bucket, in their order, and decides whether they continue its newest timeline.
+//!
+//! A file's name is its first revision, and the store gives a name only once. So two keepers need no election: the one that finds
+//! a name taken is the spare, and waits before it writes.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use bytes::Bytes;
+use metastore_revision_model::KeyRange;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::progress::{GONE_INTERVALS, Keeper, SEEN_INTERVALS};
+use crate::bucket::{Begin, Seen, Unreadable};
+use crate::format::History;
+use crate::text::{milliseconds, now_ms};
+use crate::timeline::{End, Timeline};
+
+/// A spare writes a file only when it has waited for this many intervals.
+const SPARE_INTERVALS: u32 = 3;
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
+
+const UPLOAD: &str = "write to the bucket";
+
+/// The newest timeline of the bucket.
+#[derive(Clone, Debug)]
+struct Newest {
+    /// 0: there is none.
+    number: u32,
+    /// The error is the reason why it cannot be continued.
+    end: Result<End, String>,
+}
+
+/// The task that uploads.
+pub struct Uploader<'a> {
+    keeper: &'a Keeper,
+    id: u32,
+    /// `None`: the bucket must be listed.
+    newest: Option<Newest>,
+    /// When the last file was done. A keeper that has slept lists the bucket again: the files behind its end may have been joined.
+    done_ms: i64,
+    seen_ms: i64,
+    refuses_taken_names: Option<bool>,
+}
+
+impl<'a> Uploader<'a> {
+    pub fn new(keeper: &'a Keeper) -> Self {
+        Self {
+            keeper,
+            id: rand::random(),
+            newest: None,
+            done_ms: now_ms(),
+            seen_ms: 0,
+            refuses_taken_names: None,
+        }
+    }
+
+    fn intervals_ms(&self, count: u32) -> i64 {
+        milliseconds(self.keeper.interval * count)
+    }
+
+    /// Returns the end of the history in the bucket. `None`: there is none to continue.
+    pub async fn end(&mut self) -> anyhow::Result<Option<End>> {
+        Ok(self.list().await?.end.ok())
+    }
+
+    async fn list(&mut self) -> anyhow::Result<Newest> {
+        let bucket = &self.keeper.bucket;
+        let number = bucket.timeline_numbers().await?.pop().unwrap_or(0);
+        let end = match Timeline::open(bucket, number).await? {
+            None if number == 0 => Err(String::new()),
+            None => Err(format!("timeline {number} has no readable timeline.json")),
+            Some(timeline) => match timeline.end().await {
+                Err(error) if error.is::<Unreadable>() => Err(format!("the keeper {error}")),
+                end => Ok(end?),
+            },
+        };
+        Ok(self.newest.insert(Newest { number, end }).clone())
+    }
+
+    /// Uploads files until one does not continue the bucket although the cluster does. Returns the end from which the changes
+    /// must be recorded again.
+    pub async fn run(&mut self) -> End {
+        let Keeper { spool, bucket, interval, .. } = self.keeper;
+        let mut pause = RETRY_PAUSE;
+        loop {
+            let waiting = spool.oldest().await;
+            if self.keeper.progress.lock().is_spare {
+                sleep_until(waiting.written + *interval * SPARE_INTERVALS).await;
+            }
+            let stored = Bytes::from(spool.read(&waiting));
+            let outcome = match bucket.decode(&waiting.name, &stored) {
+                Ok(file) => {
+                    let stored = waiting.name.ends_with(&bucket.extension()).then_some(stored);
+                    self.upload(file, stored).await
+                }
+                Err(error) if error.is::<Unreadable>() => {
+                    tracing::warn!(%error, "skipping a waiting file");
+                    Ok(None)
+                }
+                Err(error) => Err(error),
+            };
+            self.keeper.report(UPLOAD, outcome.as_ref().err());
+            match outcome {
+                Ok(Some(end)) => return end,
+                Ok(None) => {
+                    spool.pop();
+                    (pause, self.done_ms) = (RETRY_PAUSE, now_ms());
+                }
+                Err(_) => {
+                    self.newest = None;
+                    sleep(pause).await;
+                    pause = (pause * 2).min(RETRY_PAUSE_MAX).min(*interval * SEEN_INTERVALS / 2);
+                }
+            }
+        }
+    }
+
+    /// Makes sure that the bucket has the changes of a file; `stored` is its encoded form. Returns an end if the changes after it
+    /// must be recorded again.
+    async fn upload(
+        &mut self,
+        mut file: History,
+        mut stored: Option<Bytes>,
+    ) -> anyhow::Result<Option<End>> {
+        let Keeper { bucket, cluster, .. } = self.keeper;
+        if now_ms() - self.done_ms > self.intervals_ms(GONE_INTERVALS) {
+            self.newest = None;
+        }
+        let mut is_listed = self.newest.is_none();
+        loop {
+            let Newest { number, end } = match self.newest.clone() {
+                Some(newest) => newest,
+                None => self.list().await?,
+            };
+            if !self.refuses_taken_names().await? {
+                self.ensure_alone(number, "the store ignores If-None-Match, so only one may")
+                    .await?;
+            }
+            if let Ok(end) = end {
+                let revision = end.position.revision;
+                let continues = file.position(revision) == Some(end.position);
+                let is_passed = !file.is_restart
+                    && file.follows.cluster_id == end.position.cluster_id
+                    && file.last_revision() < revision;
+                if continues && file.last_revision() > revision {
+                    if file.follows.revision < revision {
+                        file.drop_until(revision);
+                        stored = None;
+                    }
+                    let stored = stored.take().map_or_else(|| bucket.encode(&file), Ok)?;
+                    let end = self.write(number, &file, stored).await?;
+                    self.newest = Some(Newest { number, end: Ok(end) });
+                    continue;
+                }
+                if continues || is_passed {
+                    let end = End { complete_ms: end.complete_ms.max(file.complete_ms), ..end };
+                    self.note_stored(number, end, file.changes.is_empty()).await?;
+                    return Ok(None);
+                }
+            }
+            // Another keeper may have filled the gap, or begun a timeline.
+            if !is_listed {
+                (self.newest, is_listed) = (None, true);
+                continue;
+            }
+            let reason = match end {
+                Ok(end) if cluster.has_position(end.position).await? => return Ok(Some(end)),
+                Ok(end) => self.reason(end, &file).await?,
+                Err(reason) => reason,
+            };
+            self.ensure_alone(
+                number,
+                "its history is not that of this cluster; give each cluster its own --to",
+            )
+            .await?;
+            let time_ms = file.changes.first().map_or(file.complete_ms, |first| first.after_ms);
+            let begin = Begin { position: file.follows, time_ms, reason };
+            let is_created = bucket.create_timeline(number + 1, &begin).await?;
+            match (is_created, begin.reason.as_str()) {
+                (false, _) => {}
+                (true, "") => {
+                    tracing::info!(revision = file.follows.revision, "the history begins")
+                }
+                (true, reason) => tracing::warn!(
+                    timeline = number + 1,
+                    reason,
+                    "a new timeline begins after a hole"
+                ),
+            }
+            self.keeper.progress.lock().is_spare = !is_created;
+            self.newest = None;
+        }
+    }
+
+    /// Writes a file behind the end of a timeline, unless another keeper has written one there. Returns the new end.
+    async fn write(&mut self, timeline: u32, file: &History, stored: Bytes) -> anyhow::Result<End> {
+        let Keeper { bucket, progress, .. } = self.keeper;
+        let name = bucket.changes_name(timeline, false, file.follows.revision + 1);
+        let is_spare = progress.lock().is_spare;
+        let mut found = if is_spare { bucket.fetch(&name).await? } else { None };
+        if found.is_none() && !bucket.create(&name, stored.clone()).await? {
+            found = Some(
+                bucket.fetch(&name).await?.with_context(|| format!("{name} is being written"))?,
+            );
+        }
+        // The response to an upload can be lost, and the file is then this keeper's own.
+        let other = found
+            .filter(|found| *found != stored)
+            .map(|found| bucket.decode(&name, &found))
+            .transpose()?;
+        match (is_spare, &other) {
+            (false, Some(_)) => {
+                tracing::info!("another keeper writes the history; this one is its spare")
+            }
+            (true, None) => tracing::info!("this keeper writes the history now"),
+            _ => {}
+        }
+        let mut progress = progress.lock();
+        progress.is_spare = other.is_some();
+        progress.uploaded_bytes += stored.len() as u64;
+        let written = other.as_ref().unwrap_or(file);
+        anyhow::ensure!(
+            written.last_revision() > file.follows.revision,
+            "{name} has other revisions than its name"
+        );
+        Ok(End { position: written.end(), complete_ms: written.complete_ms })
+    }
+
+    /// Publishes the end, and writes it into `seen.json` now and then.
+    async fn note_stored(&mut self, timeline: u32, end: End, is_idle: bool) -> anyhow::Result<()> {
+        if is_idle || now_ms() - self.seen_ms >= self.intervals_ms(SEEN_INTERVALS) {
+            let seen =
+                Seen { revision: end.position.revision, time_ms: end.complete_ms, keeper: self.id };
+            // A keeper that uploads old files must not move the end back.
+            let newer = self
+                .keeper
+                .bucket
+                .seen(timeline)
+                .await?
+                .filter(|found| found.time_ms > seen.time_ms);
+            if newer.is_none() {
+                self.keeper.bucket.write_seen(timeline, seen).await?;
+            }
+            self.seen_ms = now_ms();
+        }
+        self.newest = Some(Newest { number: timeline, end: Ok(end) });
+        let stored = &mut self.keeper.progress.lock().stored;
+        let confirmed_ms = stored.map_or(0, |(_, before)| before.complete_ms);
+        *stored = Some((timeline, End { complete_ms: end.complete_ms.max(confirmed_ms), ..end }));
+        Ok(())
+    }
+
+    async fn refuses_taken_names(&mut self) -> anyhow::Result<bool> {
+        let refuses = match self.refuses_taken_names {
+            Some(refuses) => refuses,
+            None => self.keeper.bucket.refuses_taken_names().await?,
+        };
+        Ok(*self.refuses_taken_names.insert(refuses))
+    }
+
+    /// Fails while another keeper writes into a timeline.
+    async fn ensure_alone(&self, timeline: u32, problem: &str) -> anyhow::Result<()> {
+        let gone_ms = self.intervals_ms(GONE_INTERVALS);
+        if let Some(seen) = self.keeper.bucket.seen(timeline).await?
+            && seen.keeper != self.id
+            && now_ms() - seen.time_ms < gone_ms
+        {
+            bail!(
+                "another keeper has written here in the last {} s: {problem}. The changes wait on disk",
+                gone_ms / 1000
+            );
+        }
+        Ok(())
+    }
+
+    /// Returns why a file does not continue an end, which the cluster does not have either.
+    async fn reason(&self, end: End, file: &History) -> anyhow::Result<String> {
+        let (kept, next) = (end.position, file.follows);
+        let is_compacted =
+            self.keeper.cluster.has_revision(&KeyRange::all(), kept.revision).await?.is_none();
+        Ok(if kept.cluster_id != next.cluster_id {
+            format!(
+                "the cluster was restored or replaced: its id was {:x}, and is {:x}",
+                kept.cluster_id, next.cluster_id
+            )
+        } else if next.revision > kept.revision && is_compacted {
+            format!(
+                "the revisions {} to {} were compacted before they were kept",
+                kept.revision + 1,
+                next.revision
+            )
+        } else {
+            format!(
+                "the cluster was restored: it no longer has revision {} as it was kept",
+                kept.revision
+            )
+        })
+    }
+}
+
+/// Waits until the spool is empty.
+pub async fn drained(keeper: &Keeper) {
+    let mut ticks = tokio::time::interval_at(Instant::now(), RETRY_PAUSE / 20);
+    while keeper.spool.newest().is_some() {
+        ticks.tick().await;
+    }
+}

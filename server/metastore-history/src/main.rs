@@ -1,0 +1,280 @@
+//! The program `metastore-history`: brings deleted keys back into a running MetaStore or etcd, and keeps the history that a
+//! compaction removes.
+//!
+//! ```text
+//! cluster ─► keep ─► bucket ─► export ─► snapshot file
+//! cluster, bucket or snapshot file ─► past ─► plan ─► undo ─► cluster
+//! ```
+//!
+//! It speaks only etcd's API, and links no engine.
+
+mod bucket;
+mod cluster;
+mod export;
+mod format;
+mod keep;
+mod kubernetes;
+mod log;
+mod past;
+mod plan;
+mod selection;
+mod snapshot;
+mod source;
+mod status;
+mod text;
+mod timeline;
+mod undo;
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use clap::{Args, CommandFactory, Parser, Subcommand};
+use metastore_client::{Credentials, DialOptions};
+use metastore_network::tls::{ClientTls, TlsSettings};
+use metastore_object_stores::Location;
+
+use crate::bucket::Bucket;
+use crate::cluster::Cluster;
+use crate::kubernetes::Registry;
+use crate::selection::Selection;
+
+/// Interval of pings, and the time for their response. etcd refuses more frequent ones than every 5 s.
+const PING_INTERVAL: Duration = Duration::from_secs(10);
+/// After this time a read goes to another endpoint.
+const ENDPOINT_TIMEOUT: Duration = Duration::from_secs(10);
+
+const EXAMPLES: &str = "Examples:
+  metastore-history undo namespace/shop
+  metastore-history keep --to=s3://backups/prod
+  metastore-history undo prefix=/config/ --from=s3://backups/prod --at=2h
+  metastore-history export --from=s3://backups/prod --at=2026-12-20T12:00:00Z noon.db
+
+Buckets take their credentials from the usual variables, such as AWS_ACCESS_KEY_ID, AWS_REGION and AWS_ENDPOINT.";
+
+#[derive(Parser)]
+#[command(
+    name = "metastore-history",
+    about = "Brings deleted keys back into a running MetaStore or etcd, and keeps the history that a compaction removes",
+    version = metastore_proto::version::METASTORE_VERSION,
+    args_override_self = true,
+    after_help = EXAMPLES
+)]
+struct Flags {
+    #[command(subcommand)]
+    command: Command,
+    /// File with the output of age-keygen. `keep` encrypts for all keys in it, and the other commands decrypt with any
+    #[arg(long, global = true, value_name = "FILE", help_heading = "Common options")]
+    age_key_file: Option<PathBuf>,
+    /// Folder for temporary files, which are not encrypted: a snapshot and the changes after it [default: $TMPDIR or /tmp]
+    #[arg(long, global = true, value_name = "FOLDER", help_heading = "Common options")]
+    scratch_dir: Option<PathBuf>,
+    /// Format of the output
+    #[arg(long, short, global = true, default_value = "simple", value_parser = ["simple", "json"], value_name = "FORMAT", help_heading = "Common options")]
+    write_out: String,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// Shows a plan, asks, and brings deleted keys back into the running cluster
+    Undo {
+        #[command(flatten)]
+        keys: Keys,
+        #[command(flatten)]
+        flags: Box<undo::Flags>,
+    },
+    /// Prints each change of some keys, the oldest first
+    Log {
+        #[command(flatten)]
+        keys: Keys,
+        #[command(flatten)]
+        flags: log::Flags,
+    },
+    /// Writes every change into a bucket or a folder, until it is stopped. With authentication it needs the role root
+    Keep(keep::Flags),
+    /// Shows from when to when a history is kept, and its holes
+    Status {
+        /// The kept history: the --to of `keep`
+        #[arg(long, value_name = "LOCATION")]
+        from: String,
+    },
+    /// Writes a moment of a kept history as a snapshot file, which metastoreutl and etcdutl restore
+    Export(export::Flags),
+    /// Prints the script with which a shell completes these commands
+    Completion { shell: clap_complete::Shell },
+}
+
+#[derive(Args)]
+struct Keys {
+    /// namespace/NAME, crd/PLURAL.GROUP (the definition with its objects), key=KEY or prefix=PREFIX
+    what: OsString,
+    /// The --etcd-prefix of kube-apiserver
+    #[arg(long, default_value = "/registry", value_name = "PREFIX")]
+    kubernetes_prefix: String,
+}
+
+impl Keys {
+    fn selection(&self) -> anyhow::Result<Selection> {
+        Selection::parse(self.what.as_bytes(), Registry::new(&self.kubernetes_prefix))
+    }
+}
+
+#[derive(Args)]
+#[command(next_help_heading = "Connection, as in etcdctl")]
+struct Connection {
+    /// The members, with commas between them
+    #[arg(
+        long,
+        global = true,
+        env = "ETCDCTL_ENDPOINTS",
+        default_value = "127.0.0.1:2379",
+        value_delimiter = ',',
+        value_name = "URLS"
+    )]
+    endpoints: Vec<String>,
+    /// The authority of the members' certificates [default: those of the system]
+    #[arg(long, global = true, env = "ETCDCTL_CACERT", value_name = "FILE")]
+    cacert: Option<PathBuf>,
+    /// The client's certificate
+    #[arg(long, global = true, env = "ETCDCTL_CERT", value_name = "FILE", requires = "key")]
+    cert: Option<PathBuf>,
+    /// The key of that certificate
+    #[arg(long, global = true, env = "ETCDCTL_KEY", value_name = "FILE")]
+    key: Option<PathBuf>,
+    /// The user, if authentication is on
+    #[arg(
+        long,
+        global = true,
+        env = "ETCDCTL_USER",
+        hide_env_values = true,
+        value_name = "NAME[:PASSWORD]"
+    )]
+    user: Option<String>,
+    /// Its password
+    #[arg(long, global = true, env = "ETCDCTL_PASSWORD", hide_env_values = true)]
+    password: Option<String>,
+}
+
+impl Connection {
+    fn cluster(self) -> anyhow::Result<Cluster> {
+        anyhow::ensure!(
+            self.key.is_none() || self.cert.is_some(),
+            "--key is the key of --cert; select a key of the store with key=KEY"
+        );
+        let tls = TlsSettings {
+            cert_file: self.cert,
+            key_file: self.key,
+            trusted_ca_file: self.cacert,
+            ..TlsSettings::default()
+        };
+        let credentials = match (self.user, self.password) {
+            (None, _) => None,
+            (Some(user), Some(password)) => Some(Credentials::Password { user, password }),
+            (Some(user), None) => {
+                let (user, password) =
+                    user.split_once(':').context("--user has no password; set ETCDCTL_PASSWORD")?;
+                Some(Credentials::Password { user: user.to_owned(), password: password.to_owned() })
+            }
+        };
+        let options = DialOptions {
+            tls: (tls != TlsSettings::default()).then(|| ClientTls::open(&tls)).transpose()?,
+            credentials,
+            keepalive_time: PING_INTERVAL,
+            keepalive_timeout: PING_INTERVAL,
+            patience: Some(ENDPOINT_TIMEOUT),
+            takes_turns: false,
+            ..DialOptions::default()
+        };
+        Ok(Cluster(
+            metastore_client::Cluster::new(&self.endpoints, options).map_err(anyhow::Error::msg)?,
+        ))
+    }
+}
+
+/// Prints the result of a command.
+fn print(prints_json: bool, result: &impl serde::Serialize, text: &str) -> anyhow::Result<()> {
+    text::print(&if prints_json { serde_json::to_string(result)? } else { text.to_owned() });
+    Ok(())
+}
+
+async fn run(flags: Flags) -> anyhow::Result<()> {
+    let read = |path: &PathBuf| {
+        std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
+    };
+    let key = flags.age_key_file.as_ref().map(read).transpose()?;
+    let scratch_folder = flags.scratch_dir.unwrap_or_else(std::env::temp_dir);
+    let prints_json = flags.write_out == "json";
+    let bucket = |location: &str| {
+        anyhow::Ok(Bucket { store: Location::parse(location)?.open()?, key: key.clone() })
+    };
+    let cluster = || flags.connection.cluster();
+    match flags.command {
+        Command::Undo { keys, flags } => {
+            let (selection, cluster) = (&keys.selection()?, &cluster()?);
+            let source = flags.source.open(key, &scratch_folder).await?;
+            let mut undo = undo::Undo {
+                cluster,
+                selection,
+                flags: &flags,
+                prints_json,
+                report: Default::default(),
+            };
+            undo.run(&source, &scratch_folder).await?;
+            if prints_json {
+                print(true, &undo.report, "")?;
+            }
+            anyhow::ensure!(
+                undo.report.not_written == 0,
+                "the undo has not written {}",
+                text::count(undo.report.not_written, "key")
+            );
+            Ok(())
+        }
+        Command::Log { keys, flags } => {
+            let selection = keys.selection()?;
+            let source = flags.source.open(key, &scratch_folder).await?;
+            log::run(&flags, &source, &cluster()?, &selection, prints_json).await
+        }
+        Command::Keep(flags) => keep::run(flags, cluster()?, key).await,
+        Command::Status { from } => {
+            let status = status::Status::read(&bucket(&from)?).await?;
+            print(prints_json, &status, &status.lines().join("\n"))
+        }
+        Command::Export(flags) => {
+            let bucket = bucket(&flags.from)?;
+            let exported = export::run(flags, &bucket, &scratch_folder).await?;
+            print(prints_json, &exported, &exported.text)
+        }
+        Command::Completion { shell } => {
+            clap_complete::generate(
+                shell,
+                &mut Flags::command(),
+                "metastore-history",
+                &mut std::io::stdout(),
+            );
+            Ok(())
+        }
+    }
+}
+
+fn main() -> ExitCode {
+    let flags = Flags::parse();
+    let outcome = tokio::runtime::Runtime::new().context("cannot start").and_then(|runtime| {
+        let outcome = runtime.block_on(run(flags));
+        // An upload of a snapshot may still wait for the bucket.
+        runtime.shutdown_background();
+        outcome
+    });
+    match outcome {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("Error: {}", text::cause(&error));
+            ExitCode::FAILURE
+        }
+    }
+}

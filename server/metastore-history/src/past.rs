@@ -1,0 +1,398 @@
+//! Finds the moment that an undo goes back to, and reads the selected keys as they were then.
+
+use std::collections::HashMap;
+use std::path::Path;
+
+use anyhow::{Context as _, bail, ensure};
+use bytes::Bytes;
+use metastore_proto::KeyValue;
+
+use crate::cluster::Cluster;
+use crate::format::{Event, History};
+use crate::selection::{Selection, State, apply, detached};
+use crate::snapshot::Snapshot;
+use crate::source::Source;
+use crate::text::{Moment, printable, time};
+use crate::timeline::{End, Timeline, locate};
+
+/// Files that the search for a deletion reads first. Each further step reads four times as many.
+const FIRST_FILES: usize = 64;
+
+/// The selected keys at a moment.
+#[derive(Default)]
+pub struct Past {
+    pub revision: i64,
+    pub timeline: Option<u32>,
+    pub time_ms: Option<i64>,
+    /// The change after the moment, if the user named no moment: "namespace/shop was deleted at revision 8".
+    pub cause: Option<String>,
+    /// Things that the user should check.
+    pub warnings: Vec<String>,
+    pub state: State,
+}
+
+/// A change of a selected key.
+#[derive(Clone)]
+struct Step {
+    revision: i64,
+    time_ms: Option<i64>,
+    /// The key and the verb for it, if an undo without a moment would take this change back.
+    undone: Option<(Bytes, &'static str)>,
+    /// The lease of a deleted key.
+    lease: i64,
+}
+
+/// A search in the past.
+pub struct Search<'a> {
+    pub cluster: &'a Cluster,
+    pub selection: &'a Selection,
+    /// Whether the last change of keys is taken back, and not their last deletion.
+    pub is_exact: bool,
+    pub scratch_folder: &'a Path,
+}
+
+impl Search<'_> {
+    /// Reads the keys at a moment; without one, before their last deletion.
+    pub async fn past(
+        &self,
+        source: &Source,
+        moment: Option<Moment>,
+        may_use_cluster: bool,
+    ) -> anyhow::Result<Past> {
+        const NO_TIMES: &str =
+            "only a kept history has times; give --from, or a revision that `log` shows";
+        match (source, moment) {
+            (Source::Kept(timelines), _) => {
+                self.in_history(timelines, moment, may_use_cluster).await
+            }
+            (_, Some(Moment::TimeMs(_))) => bail!(NO_TIMES),
+            (Source::Snapshot(snapshot), Some(Moment::Revision(revision))) => {
+                self.in_snapshot(snapshot, Some(revision)).await
+            }
+            (Source::Snapshot(snapshot), None) => self.in_snapshot(snapshot, None).await,
+            (Source::Cluster, moment) => {
+                const ADVICE: &str = "give --from with a kept history or a snapshot file";
+                let past = match moment {
+                    Some(Moment::Revision(revision)) => Past { revision, ..Past::default() },
+                    _ => match self.last_in_cluster(1).await? {
+                        (Some(past), _) => past,
+                        (None, oldest) => bail!(
+                            "{} since revision {oldest}, the oldest in the cluster; {ADVICE}",
+                            self.nothing()
+                        ),
+                    },
+                };
+                let revision = past.revision;
+                let past = self.read_cluster(past).await?;
+                past.ok().with_context(|| format!("the cluster does not have revision {revision}: it is compacted or in the future; {ADVICE}"))
+            }
+        }
+    }
+
+    fn nothing(&self) -> String {
+        let is_change = self.is_exact && self.selection.root.is_none();
+        format!("{} has no {}", self.selection.text, if is_change { "change" } else { "deletion" })
+    }
+
+    fn step(&self, event: &Event, time_ms: Option<i64>) -> Step {
+        let object = self.selection.registry.object(&event.pair.key, &event.pair.value);
+        let marked_ms = object.and_then(|object| object.marked_ms());
+        let verb = match self.selection.begins_deletion(event) {
+            true if event.is_deletion => Some("deleted"),
+            true => Some("marked for deletion"),
+            false => (self.is_exact && self.selection.root.is_none())
+                .then_some(if event.is_deletion { "deleted" } else { "written" }),
+        };
+        Step {
+            revision: event.revision(),
+            // The mark of a Pod is the time at which it must have ended.
+            time_ms: time_ms.or(marked_ms.filter(|_| self.selection.root.is_some())),
+            undone: verb.map(|verb| (Bytes::copy_from_slice(&event.pair.key), verb)),
+            lease: event
+                .previous
+                .as_ref()
+                .filter(|_| event.is_deletion)
+                .map_or(0, |previous| previous.lease),
+        }
+    }
+
+    /// Returns the moment before the last step that an undo takes back. The end of a lease is no such step.
+    async fn last(&self, steps: &[Step]) -> anyhow::Result<Option<Past>> {
+        let mut lives = HashMap::from([(0, true)]);
+        for step in steps.iter().rev() {
+            let Some((key, verb)) = &step.undone else { continue };
+            if !lives.contains_key(&step.lease) {
+                lives.insert(step.lease, self.cluster.lease_ttl(step.lease).await?.is_some());
+            }
+            if !lives[&step.lease] && !self.selection.range.is_single() {
+                continue;
+            }
+            let (earlier, rest) =
+                steps.split_at(steps.partition_point(|other| other.revision < step.revision));
+            let keys = rest
+                .iter()
+                .take_while(|other| other.revision == step.revision)
+                .filter(|other| other.undone.is_some())
+                .count();
+            let subject = match (&self.selection.root, keys) {
+                (Some(_), _) => format!("{} was", self.selection.text),
+                (None, 1) => format!("{} was", printable(key)),
+                (None, _) => format!("{keys} keys were"),
+            };
+            let when =
+                step.time_ms.map(|time_ms| format!("{}, ", time(time_ms))).unwrap_or_default();
+            let mut past = Past {
+                revision: step.revision - 1,
+                time_ms: step.time_ms,
+                cause: Some(format!("{subject} {verb} at {when}revision {}", step.revision)),
+                ..Past::default()
+            };
+            let is_deletion =
+                |other: &&Step| other.undone.as_ref().is_some_and(|(_, verb)| *verb != "written");
+            let run: Vec<_> = earlier.iter().rev().take_while(is_deletion).collect();
+            if let Some(first) = run.last().filter(|_| self.selection.root.is_none()) {
+                let keys = crate::text::count(run.len(), "more key");
+                past.warnings.push(format!(
+                    "the revisions before this one deleted {keys}; --at={} includes them",
+                    first.revision - 1
+                ));
+            }
+            return Ok(Some(past));
+        }
+        Ok(None)
+    }
+
+    /// Searches the cluster from a revision on. Also returns the first revision that it could search.
+    async fn last_in_cluster(&self, first_revision: i64) -> anyhow::Result<(Option<Past>, i64)> {
+        let mut steps = Vec::new();
+        let note = |event: &Event| steps.push(self.step(event, None));
+        let oldest = self.cluster.replay(&self.selection.origin(), first_revision, note).await?;
+        Ok((self.last(&steps).await?, oldest))
+    }
+
+    /// Reads the state from the cluster. Gives the moment back as the error if the cluster does not have its revision.
+    async fn read_cluster(&self, past: Past) -> anyhow::Result<Result<Past, Past>> {
+        Ok(match self.cluster.has_revision(&self.selection.origin(), past.revision).await? {
+            Some(_) => {
+                Ok(Past { state: self.cluster.state(self.selection, past.revision).await?, ..past })
+            }
+            None => Err(past),
+        })
+    }
+
+    /// Without a revision it reads the snapshot's last one, unless the deletion of a root had begun by then.
+    async fn in_snapshot(
+        &self,
+        snapshot: &Snapshot,
+        revision: Option<i64>,
+    ) -> anyhow::Result<Past> {
+        let mut past = Past { revision: revision.unwrap_or(snapshot.revision), ..Past::default() };
+        if let (None, Some(root)) = (revision, &self.selection.root) {
+            let mut steps = Vec::new();
+            let state = snapshot.replay(self.selection, past.revision, |event| {
+                steps.extend((event.pair.key == root).then(|| self.step(event, None)));
+            })?;
+            let is_deleted =
+                state.get(root).is_none_or(|pair| self.selection.registry.is_marked(pair));
+            match self.last(&steps).await?.filter(|_| is_deleted) {
+                Some(before) => past = before,
+                None => return Ok(Past { state, ..past }),
+            }
+        }
+        let (oldest, newest) = (snapshot.compact_revision.max(1), snapshot.revision);
+        ensure!(
+            (oldest..=newest).contains(&past.revision),
+            "the snapshot has the revisions {oldest} to {newest}, and not {}; take another one",
+            past.revision
+        );
+        Ok(Past { state: snapshot.replay(self.selection, past.revision, |_| {})?, ..past })
+    }
+
+    /// Reads a kept history. The cluster adds the revisions after its end, and is the quickest source for those that it has.
+    async fn in_history(
+        &self,
+        timelines: &[Timeline],
+        moment: Option<Moment>,
+        may_use_cluster: bool,
+    ) -> anyhow::Result<Past> {
+        let newest = timelines.last().context("there is no timeline")?;
+        // If the end cannot be read or compared, the files still serve.
+        let end = newest.end().await;
+        let joint = match (&end, may_use_cluster) {
+            (Ok(end), true) => self.joint(end).await,
+            _ => Joint::Foreign,
+        };
+        let mut warnings = Vec::new();
+        let (timeline, mut past) = match (moment, &end) {
+            (Some(Moment::Revision(revision)), Ok(end))
+                if revision > end.position.revision && joint != Joint::Foreign =>
+            {
+                (newest, Past { revision, ..Past::default() })
+            }
+            (Some(moment), _) => {
+                let (timeline, revision) = locate(timelines, Some(moment)).await?;
+                let time_ms =
+                    if let Moment::TimeMs(time_ms) = moment { Some(time_ms) } else { None };
+                (timeline, Past { revision, time_ms, ..Past::default() })
+            }
+            (None, _) => {
+                let End { position, complete_ms } =
+                    end.as_ref().map_err(|error| anyhow::anyhow!("{error:#}; give --at"))?;
+                let mut found = None;
+                if joint != Joint::Foreign {
+                    found = self.last_in_cluster(position.revision + 1).await?.0;
+                }
+                if found.is_none() && joint != Joint::Continues {
+                    let end = format!("{}, revision {}", time(*complete_ms), position.revision);
+                    warnings.push(format!("the history ends at {end}, and does not reach this cluster's present; a later deletion is not in it"));
+                }
+                let past = match found {
+                    Some(past) => past,
+                    None => self.last_in_timeline(newest, position.revision).await?.with_context(|| {
+                        let advice = match timelines.len() {
+                            1 => "`log` shows its changes, and --at takes any moment",
+                            _ => "before that is a hole; find the moment with `log`, and give it as --at",
+                        };
+                        format!("{} since revision {}, where timeline {} begins; {advice}", self.nothing(), newest.oldest_revision(), newest.number)
+                    })?,
+                };
+                (newest, past)
+            }
+        };
+        past.timeline = Some(timeline.number);
+        past.warnings.extend(warnings);
+        let end =
+            end.ok().filter(|_| timeline.number == newest.number).map(|end| end.position.revision);
+        if end.is_some()
+            && joint != Joint::Foreign
+            && past.revision >= newest.begin.position.revision
+        {
+            past = match self.read_cluster(past).await? {
+                Ok(past) => return Ok(past),
+                Err(past) => past,
+            };
+            ensure!(
+                end >= Some(past.revision),
+                "revision {} is neither in the kept history nor in the cluster",
+                past.revision
+            );
+        }
+        let snapshot = timeline.snapshot_for(past.revision, None);
+        if let Some(end) = end.filter(|_| joint == Joint::Continues) {
+            let forward_bytes = |file: &&crate::bucket::SnapshotFile| {
+                file.bytes + timeline.bytes_between(file.revision, past.revision)
+            };
+            let is_shorter = snapshot.as_ref().map_or(u64::MAX, forward_bytes)
+                > timeline.bytes_between(past.revision, end);
+            // Whatever fails here, the snapshot can still serve.
+            if is_shorter
+                && let Ok(Some(state)) = self.backwards(timeline, past.revision, end).await
+            {
+                return Ok(Past { state, ..past });
+            }
+        }
+        let snapshot = timeline.download(snapshot?, self.scratch_folder).await?;
+        past.state = snapshot.replay(self.selection, snapshot.revision, |_| {})?;
+        let forwards = |history: History| {
+            let selected =
+                history.events().filter(|event| self.selection.contains(&event.pair.key));
+            selected.for_each(|event| apply(&mut past.state, event));
+            Ok(())
+        };
+        timeline.read(snapshot.revision, past.revision, forwards).await?;
+        Ok(past)
+    }
+
+    /// Compares the end of a history with the cluster.
+    async fn joint(&self, end: &End) -> Joint {
+        match self.cluster.position(end.position.revision).await {
+            Ok(Some(position)) if position == end.position => Joint::Continues,
+            Ok(None) => match self.cluster.header(&self.selection.origin()).await {
+                Ok(now)
+                    if now.cluster_id == end.position.cluster_id
+                        && now.revision > end.position.revision =>
+                {
+                    Joint::Compacted
+                }
+                _ => Joint::Foreign,
+            },
+            _ => Joint::Foreign,
+        }
+    }
+
+    /// Searches a timeline from its end towards its start.
+    async fn last_in_timeline(
+        &self,
+        timeline: &Timeline,
+        mut until: i64,
+    ) -> anyhow::Result<Option<Past>> {
+        let origin = self.selection.origin();
+        let (mut files, mut count) = (timeline.changes.as_slice(), FIRST_FILES);
+        while !files.is_empty() {
+            let joined = files.iter().rposition(|file| file.is_joined).unwrap_or(0);
+            let start = files.len().saturating_sub(count);
+            // A joined file is as large as hundreds of small ones.
+            let start = if files.len() - 1 > joined {
+                start.max(joined)
+            } else {
+                files.len().saturating_sub(count / FIRST_FILES)
+            };
+            let after = files[start].first_revision - 1;
+            let mut steps = Vec::new();
+            let note = |history: History| {
+                for changes in &history.changes {
+                    let selected =
+                        changes.events.iter().filter(|event| origin.contains(&event.pair.key));
+                    steps.extend(selected.map(|event| self.step(event, Some(changes.until_ms))));
+                }
+                Ok(())
+            };
+            timeline.read(after, until, note).await?;
+            if let Some(past) = self.last(&steps).await? {
+                return Ok(Some(past));
+            }
+            (files, until, count) = (&files[..start], after, count.saturating_mul(4));
+        }
+        Ok(None)
+    }
+
+    /// Reads the cluster at the end of a timeline, and takes back the changes after a revision. `None`: a previous value is missing.
+    async fn backwards(
+        &self,
+        timeline: &Timeline,
+        revision: i64,
+        end: i64,
+    ) -> anyhow::Result<Option<State>> {
+        let mut state = self.cluster.state(self.selection, end).await?;
+        let mut before: HashMap<Vec<u8>, Option<KeyValue>> = HashMap::new();
+        let mut is_whole = true;
+        let note = |history: History| {
+            for event in history.events().filter(|event| self.selection.contains(&event.pair.key)) {
+                before.entry(event.pair.key.to_vec()).or_insert_with(|| {
+                    is_whole &= !event.lacks_previous();
+                    event.previous.as_ref().map(detached)
+                });
+            }
+            Ok(())
+        };
+        timeline.read(revision, end, note).await?;
+        for (key, pair) in before {
+            match pair {
+                Some(pair) => state.insert(key.into(), pair),
+                None => state.remove(key.as_slice()),
+            };
+        }
+        Ok(is_whole.then_some(state))
+    }
+}
+
+/// How the cluster relates to the end of a kept history.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Joint {
+    /// The cluster has the same last revision.
+    Continues,
+    /// It has the same id, and has compacted that revision.
+    Compacted,
+    /// It is another cluster, or was restored, or the user may not compare them.
+    Foreign,
+}

@@ -1,0 +1,123 @@
+//! A snapshot file of etcd or MetaStore.
+
+use std::ops::ControlFlow;
+use std::path::Path;
+
+use anyhow::{Context as _, bail};
+use metastore_etcd_format::BoltFile;
+use metastore_etcd_format::digest::{self, DigestCheck};
+use metastore_object_stores::artifact;
+use metastore_proto::{KeyValue, encoded_field_bytes};
+use metastore_revision_model::Revision;
+use object_store::ObjectStore;
+use prost::Message;
+use tempfile::{NamedTempFile, TempPath};
+
+use crate::format::Event;
+use crate::selection::{Selection, State, apply};
+
+/// The rows of the bucket `meta` with the compact revision.
+pub const COMPACT_ROWS: [&[u8]; 2] = [b"scheduledCompactRev", b"finishedCompactRev"];
+/// The start of the names of temporary files.
+pub const SCRATCH_PREFIX: &str = "metastore-history-scratch-";
+
+/// Creates a temporary file that only its owner can read.
+pub fn scratch_file(folder: &Path) -> anyhow::Result<NamedTempFile> {
+    let file = tempfile::Builder::new().prefix(SCRATCH_PREFIX).tempfile_in(folder);
+    file.with_context(|| format!("cannot create a file in {}", folder.display()))
+}
+
+/// One stored change.
+pub struct Row<'a> {
+    pub revision: Revision,
+    pub is_deletion: bool,
+    /// The encoded pair. That of a deletion has only the key.
+    pub pair: &'a [u8],
+}
+
+impl Row<'_> {
+    pub fn key(&self) -> &[u8] {
+        encoded_field_bytes(self.pair, 1).unwrap_or_default()
+    }
+}
+
+/// Takes rows.
+pub type RowVisitor<'a> = dyn FnMut(Row<'_>) -> anyhow::Result<()> + 'a;
+
+/// An open snapshot.
+pub struct Snapshot {
+    pub file: BoltFile,
+    pub revision: i64,
+    /// 0: it is not compacted.
+    pub compact_revision: i64,
+}
+
+impl Snapshot {
+    pub fn open(path: &Path) -> anyhow::Result<Self> {
+        if let DigestCheck::Wrong { .. } = digest::check(path)? {
+            bail!("{} is damaged: its digest is wrong; take another copy", path.display());
+        }
+        let file = BoltFile::open(path)?;
+        let compacted = file.row("meta", COMPACT_ROWS[0])?.and_then(|row| Revision::from_key(&row));
+        let compact_revision = compacted.map_or(0, |(revision, _)| revision.main);
+        let mut snapshot = Self { file, revision: 0, compact_revision };
+        let mut revision = compact_revision.max(1);
+        snapshot.rows(&mut |row| {
+            revision = revision.max(row.revision.main);
+            Ok(())
+        })?;
+        snapshot.revision = revision;
+        Ok(snapshot)
+    }
+
+    /// Fetches a snapshot from a store. Its file has no name afterwards, so that no killed program leaves it behind.
+    pub async fn download(
+        store: &dyn ObjectStore,
+        name: &str,
+        key: Option<String>,
+        scratch_folder: &Path,
+    ) -> anyhow::Result<Self> {
+        let (file, path): (_, TempPath) = scratch_file(scratch_folder)?.into_parts();
+        artifact::download(store, name.to_owned(), key, None, file).await?;
+        tokio::task::block_in_place(|| Self::open(&path))
+            .with_context(|| format!("cannot read {name}"))
+    }
+
+    /// Visits all changes in their order.
+    pub fn rows(&self, visit: &mut RowVisitor<'_>) -> anyhow::Result<()> {
+        let bucket =
+            self.file.bucket("key").context("the file is not a snapshot: it has no keys")?;
+        let mut outcome = Ok(());
+        self.file.scan(bucket, &mut |key, pair| {
+            let revision = Revision::from_key(key).context("a row of the snapshot has no revision");
+            outcome = revision
+                .and_then(|(revision, is_deletion)| visit(Row { revision, is_deletion, pair }));
+            Ok(if outcome.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+        })?;
+        outcome
+    }
+
+    /// Returns the selected keys at a revision, and visits their events from the compact revision up to it.
+    pub fn replay(
+        &self,
+        selection: &Selection,
+        revision: i64,
+        mut visit: impl FnMut(&Event),
+    ) -> anyhow::Result<State> {
+        let mut state = State::new();
+        self.rows(&mut |row| {
+            if row.revision.main <= revision && selection.contains(row.key()) {
+                let pair =
+                    KeyValue { mod_revision: row.revision.main, ..KeyValue::decode(row.pair)? };
+                let previous = state.get(&pair.key).cloned();
+                let event = Event { is_deletion: row.is_deletion, pair, previous };
+                apply(&mut state, &event);
+                if event.revision() >= self.compact_revision {
+                    visit(&event);
+                }
+            }
+            Ok(())
+        })?;
+        Ok(state)
+    }
+}

@@ -1,0 +1,52 @@
+//! Where the past is read.
+
+use std::path::Path;
+
+use metastore_object_stores::Location;
+use metastore_object_stores::artifact::{COMPRESSED, ENCRYPTED};
+
+use crate::bucket::Bucket;
+use crate::snapshot::Snapshot;
+use crate::timeline::Timeline;
+
+/// The flags that choose a source.
+#[derive(clap::Args)]
+pub struct Flags {
+    /// A kept history (the --to of `keep`), or a snapshot file, which may be a backup of the operator in its bucket [default: the
+    /// revisions that the cluster has not compacted]
+    #[arg(long, value_name = "LOCATION")]
+    pub from: Option<String>,
+    /// Read only this timeline of a kept history [default: the newest that has the moment]
+    #[arg(long, value_name = "NUMBER", requires = "from")]
+    pub timeline: Option<u32>,
+}
+
+/// A source of past revisions.
+pub enum Source {
+    Cluster,
+    Snapshot(Snapshot),
+    /// The oldest first; never empty.
+    Kept(Vec<Timeline>),
+}
+
+impl Flags {
+    pub async fn open(&self, key: Option<String>, scratch_folder: &Path) -> anyhow::Result<Source> {
+        let Some(from) = &self.from else { return Ok(Source::Cluster) };
+        let is_packed = from.ends_with(COMPRESSED) || from.ends_with(ENCRYPTED);
+        let is_remote = from.contains("://");
+        let is_file = match is_remote {
+            true => is_packed || from.ends_with(".db"),
+            false => Path::new(from).is_file(),
+        };
+        if !is_file {
+            let bucket = Bucket { store: Location::parse(from)?.open()?, key };
+            return Ok(Source::Kept(Timeline::chosen(&bucket, self.timeline).await?));
+        }
+        if !is_packed && !is_remote {
+            return Ok(Source::Snapshot(Snapshot::open(Path::new(from))?));
+        }
+        let (folder, name) = from.rsplit_once('/').unwrap_or((".", from));
+        let store = Location::parse(&format!("{folder}/"))?.open()?;
+        Ok(Source::Snapshot(Snapshot::download(&store, name, key, scratch_folder).await?))
+    }
+}

@@ -1,0 +1,124 @@
+//! `status`: from when to when a history is kept.
+
+use serde::Serialize;
+
+use crate::bucket::{Bucket, Unreadable};
+use crate::text::{now_ms, time};
+use crate::timeline::{End, Timeline};
+
+/// The state of a kept history.
+#[derive(Clone, Debug, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Status {
+    /// The oldest moment that can be exported.
+    pub from: Option<String>,
+    /// Every change up to this time is kept.
+    pub until: Option<String>,
+    pub revision: i64,
+    pub lag_seconds: f64,
+    pub holes: usize,
+    pub last_hole: Option<String>,
+    /// The present fault of a keeper.
+    pub error: String,
+    pub timelines: Vec<TimelineStatus>,
+}
+
+/// The state of one timeline.
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct TimelineStatus {
+    number: u32,
+    began: String,
+    reason: String,
+    from: Option<String>,
+    from_revision: Option<i64>,
+    until: Option<String>,
+    revision: Option<i64>,
+    snapshots: usize,
+    bytes: u64,
+}
+
+impl Status {
+    /// Returns the part that a list of the files shows.
+    pub fn of(timelines: &[Timeline]) -> Self {
+        let describe = |timeline: &Timeline| {
+            let first = timeline.snapshots.first();
+            let snapshots = timeline.snapshots.iter().map(|file| file.bytes);
+            TimelineStatus {
+                number: timeline.number,
+                began: time(timeline.begin.time_ms),
+                reason: timeline.begin.reason.clone(),
+                from: first.map(|file| time(file.time_ms)),
+                from_revision: first.map(|file| file.revision),
+                until: None,
+                revision: None,
+                snapshots: timeline.snapshots.len(),
+                bytes: snapshots.chain(timeline.changes.iter().map(|file| file.bytes)).sum(),
+            }
+        };
+        let timelines: Vec<_> = timelines.iter().map(describe).collect();
+        let after_holes = timelines.get(1..).unwrap_or_default();
+        Self {
+            from: timelines.iter().find_map(|timeline| timeline.from.clone()),
+            holes: after_holes.len(),
+            last_hole: after_holes.last().map(|timeline| timeline.began.clone()),
+            timelines,
+            ..Self::default()
+        }
+    }
+
+    /// Sets the end of the newest timeline.
+    pub fn set_end(&mut self, end: End) {
+        (self.until, self.revision) = (Some(time(end.complete_ms)), end.position.revision);
+        self.lag_seconds = seconds_since(end.complete_ms);
+    }
+
+    /// Reads the state from the bucket.
+    pub async fn read(bucket: &Bucket) -> anyhow::Result<Self> {
+        let timelines = Timeline::chosen(bucket, None).await?;
+        let mut status = Self::of(&timelines);
+        for (position, timeline) in timelines.iter().enumerate() {
+            match timeline.end().await {
+                Ok(end) => {
+                    status.set_end(end);
+                    let shown = &mut status.timelines[position];
+                    (shown.until, shown.revision) = (status.until.clone(), Some(status.revision));
+                }
+                Err(error) if error.is::<Unreadable>() => status.error = error.to_string(),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(status)
+    }
+
+    pub fn lines(&self) -> Vec<String> {
+        let moment = |time: &Option<String>, revision: Option<i64>| {
+            Some(format!("{} (revision {})", time.as_ref()?, revision?))
+        };
+        let mut lines = Vec::new();
+        for (position, timeline) in self.timelines.iter().enumerate() {
+            if position > 0 {
+                lines.push(format!("hole until {}: {}", timeline.began, timeline.reason));
+            }
+            lines.push(format!(
+                "timeline {}: from {} until {}; {}, {}",
+                timeline.number,
+                moment(&timeline.from, timeline.from_revision)
+                    .unwrap_or("its first snapshot, which is missing,".into()),
+                moment(&timeline.until, timeline.revision)
+                    .unwrap_or("a file that cannot be read".into()),
+                crate::text::count(timeline.snapshots, "snapshot"),
+                metastore_proto::human_bytes(timeline.bytes),
+            ));
+        }
+        lines.push(match self.error.as_str() {
+            "" => format!("the history ended {:.0} s ago; a keeper of an idle cluster moves this end once a minute", self.lag_seconds),
+            error => error.to_owned(),
+        });
+        lines
+    }
+}
+
+pub fn seconds_since(time_ms: i64) -> f64 {
+    (now_ms() - time_ms).max(0) as f64 / 1000.0
+}

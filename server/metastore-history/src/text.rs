@@ -1,0 +1,93 @@
+//! Times, moments, durations and keys, as people read and write them.
+
+use std::str::FromStr;
+use std::time::Duration;
+
+use jiff::{SignedDuration, Timestamp};
+
+pub const SECOND_MS: i64 = 1000;
+pub const MINUTE_MS: i64 = 60 * SECOND_MS;
+pub const HOUR_MS: i64 = 60 * MINUTE_MS;
+pub const DAY_MS: i64 = 24 * HOUR_MS;
+
+/// Returns the time in milliseconds since 1970.
+pub fn now_ms() -> i64 {
+    Timestamp::now().as_millisecond()
+}
+
+pub fn milliseconds(duration: Duration) -> i64 {
+    i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)
+}
+
+/// Returns a time as RFC 3339, which `--at` takes.
+pub fn time(ms: i64) -> String {
+    match Timestamp::from_millisecond(ms) {
+        Ok(time) if ms % SECOND_MS == 0 => time.to_string(),
+        Ok(time) => format!("{time:.3}"),
+        Err(_) => format!("{ms} ms"),
+    }
+}
+
+/// Returns a key or a name without control characters, which would act on the terminal.
+pub fn printable(bytes: &[u8]) -> String {
+    match std::str::from_utf8(bytes) {
+        Ok(text) if !text.contains(char::is_control) => text.to_owned(),
+        _ => bytes.escape_ascii().to_string(),
+    }
+}
+
+/// Returns a text as one word of a shell.
+pub fn shell_word(text: &str) -> String {
+    match text.chars().all(|c| c.is_ascii_alphanumeric() || "/=:.,_-+@%".contains(c)) {
+        true => text.to_owned(),
+        false => format!("'{}'", text.replace('\'', r"'\''")),
+    }
+}
+
+/// Returns "1 key" or "2 keys".
+pub fn count(number: usize, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
+/// Reads a duration such as `90s` or `720h`.
+pub fn duration(text: &str) -> Result<Duration, String> {
+    let duration = text.parse::<SignedDuration>().ok().and_then(|found| found.try_into().ok());
+    duration.ok_or_else(|| "use a duration such as 30s, 15m or 720h".to_owned())
+}
+
+/// A moment of the history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Moment {
+    Revision(i64),
+    TimeMs(i64),
+}
+
+impl FromStr for Moment {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let revision = text.parse().ok().filter(|revision| *revision > 0).map(Self::Revision);
+        let time = || Some(Self::TimeMs(text.parse::<Timestamp>().ok()?.as_millisecond()));
+        let ago = || Some(Self::TimeMs(now_ms() - milliseconds(duration(text).ok()?)));
+        revision.or_else(time).or_else(ago).ok_or(
+            "use a revision, a time with its zone such as 2026-12-20T12:00:00Z, or an age such as 2h",
+        )
+    }
+}
+
+/// Prints a line. If the reader has gone, as `head` does, the program goes on: an undo must not end in the middle.
+pub fn print(line: &str) -> bool {
+    use std::io::Write;
+    writeln!(std::io::stdout(), "{line}").is_ok()
+}
+
+/// Returns an error with its causes in one line. Some libraries repeat a cause in the text of their error.
+pub fn cause(error: &anyhow::Error) -> String {
+    let mut text = String::new();
+    for part in error.chain().map(ToString::to_string) {
+        if !text.contains(&part) {
+            text = if text.is_empty() { part } else { format!("{text}: {part}") };
+        }
+    }
+    text.replace('\n', " ")
+}

@@ -1,0 +1,316 @@
+//! Reads a timeline: a part of the kept history without a hole.
+
+use std::path::Path;
+
+use anyhow::{Context as _, anyhow, bail, ensure};
+use futures::{StreamExt, stream};
+
+use crate::bucket::{Begin, Bucket, ChangeFile, SnapshotFile, Unreadable};
+use crate::format::{Changes, Event, History, Position};
+use crate::snapshot::Snapshot;
+use crate::text::{Moment, SECOND_MS, time};
+
+/// Files that are fetched ahead of the reader.
+const FETCHES_AT_ONCE: usize = 8;
+/// Small files before the wanted one that are read, too. The files of two keepers can overlap.
+const OVERLAP_FILES: usize = 2;
+/// How often a reader lists the files again, because a keeper has joined some of them.
+const LISTINGS_MAX: usize = 3;
+/// The longest span in which a change may have been made, for a time in that span to count as before it.
+const UNCERTAINTY_MAX_MS: i64 = 5 * SECOND_MS;
+const TOO_OLD: &str = "the moment is older than the kept history; `status` shows its start";
+
+/// The end of a timeline.
+#[derive(Clone, Copy, Debug)]
+pub struct End {
+    pub position: Position,
+    /// The timeline has every change up to this time.
+    pub complete_ms: i64,
+}
+
+/// A timeline with the list of its files.
+#[derive(Clone)]
+pub struct Timeline {
+    pub bucket: Bucket,
+    pub number: u32,
+    pub begin: Begin,
+    pub changes: Vec<ChangeFile>,
+    pub snapshots: Vec<SnapshotFile>,
+}
+
+impl Timeline {
+    /// Lists a timeline. `None`: it does not exist.
+    pub async fn open(bucket: &Bucket, number: u32) -> anyhow::Result<Option<Self>> {
+        let Some(begin) = bucket.begin(number).await? else { return Ok(None) };
+        let (changes, snapshots) = bucket.files(number).await?;
+        Ok(Some(Self { bucket: bucket.clone(), number, begin, changes, snapshots }))
+    }
+
+    /// Lists all timelines, the oldest first.
+    pub async fn all(bucket: &Bucket) -> anyhow::Result<Vec<Self>> {
+        let mut timelines = Vec::new();
+        for number in bucket.timeline_numbers().await? {
+            timelines.extend(Self::open(bucket, number).await?);
+        }
+        Ok(timelines)
+    }
+
+    /// Lists the timelines that a reader may use: all, or the one that the user has chosen. There is at least one.
+    pub async fn chosen(bucket: &Bucket, number: Option<u32>) -> anyhow::Result<Vec<Self>> {
+        let mut timelines = Self::all(bucket).await?;
+        ensure!(!timelines.is_empty(), "--from has no history; give the --to of `keep`");
+        timelines.retain(|timeline| number.is_none_or(|number| timeline.number == number));
+        ensure!(!timelines.is_empty(), "--timeline is not kept; `status` lists the timelines");
+        Ok(timelines)
+    }
+
+    /// Returns the revision before the oldest change that is still kept.
+    pub fn oldest_revision(&self) -> i64 {
+        self.changes.first().map_or(self.begin.position.revision, |file| file.first_revision - 1)
+    }
+
+    /// Reads the last files. If one of them is damaged, the error is [`Unreadable`].
+    pub async fn end(&self) -> anyhow::Result<End> {
+        let seen = self.bucket.seen(self.number).await?;
+        let mut end = End { position: self.begin.position, complete_ms: self.begin.time_ms };
+        // A small file can repeat a part of the last joined one.
+        for is_joined in [true, false] {
+            let Some(file) = self.changes.iter().rfind(|file| file.is_joined == is_joined) else {
+                continue;
+            };
+            let history = match self.bucket.read(&file.name).await {
+                Ok(history) => {
+                    history.with_context(|| format!("{} has gone; try again", file.name))?
+                }
+                Err(error) if error.is::<Unreadable>() && Some(file) != self.changes.last() => {
+                    continue;
+                }
+                Err(error) => return Err(error),
+            };
+            if history.last_revision() > end.position.revision {
+                end = End { position: history.end(), complete_ms: history.complete_ms };
+            }
+        }
+        if let Some(seen) = seen.filter(|seen| seen.revision <= end.position.revision) {
+            end.complete_ms = end.complete_ms.max(seen.time_ms);
+        }
+        Ok(end)
+    }
+
+    /// Returns the files that can have changes after one revision and up to another.
+    fn files_between(&self, after: i64, until: i64) -> Vec<ChangeFile> {
+        let split = self.changes.partition_point(|file| file.first_revision <= after + 1);
+        let (earlier, later) = self.changes.split_at(split);
+        let joined = earlier.iter().rfind(|file| file.is_joined);
+        let small = earlier.iter().rev().filter(|file| !file.is_joined).take(1 + OVERLAP_FILES);
+        let later = later.iter().take_while(|file| file.first_revision <= until);
+        let mut files: Vec<_> = joined.into_iter().chain(small).chain(later).cloned().collect();
+        files.sort_by_key(|file| file.first_revision);
+        files
+    }
+
+    /// Returns how many bytes a reader fetches for these revisions.
+    pub fn bytes_between(&self, after: i64, until: i64) -> u64 {
+        self.files_between(after, until).iter().map(|file| file.bytes).sum()
+    }
+
+    /// Visits the changes after one revision and up to another, file by file, each revision once.
+    ///
+    /// # Errors
+    /// Names the revisions that are missing.
+    pub async fn read(
+        &self,
+        mut after: i64,
+        until: i64,
+        mut visit: impl FnMut(History) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let mut timeline = self.clone();
+        let mut position = None;
+        let (mut missing_until, mut cause) = (until, String::new());
+        for _ in 0..LISTINGS_MAX {
+            if after >= until {
+                return Ok(());
+            }
+            let fetches = stream::iter(timeline.files_between(after, until))
+                .map(|file| async { (self.bucket.fetch(&file.name).await, file) });
+            let mut fetches = fetches.buffered(FETCHES_AT_ONCE);
+            while let Some((stored, file)) = fetches.next().await {
+                let Some(stored) = stored? else { continue };
+                let mut history = match self.bucket.decode(&file.name, &stored) {
+                    Ok(history) if history.last_revision() <= after => continue,
+                    Ok(history) => history,
+                    // Another file may have the same revisions.
+                    Err(error) if error.is::<Unreadable>() => {
+                        cause = format!(": {error}");
+                        continue;
+                    }
+                    Err(error) => return Err(error),
+                };
+                if history.follows.revision > after {
+                    missing_until = history.follows.revision;
+                    break;
+                }
+                history.drop_until(after);
+                ensure!(
+                    position.is_none_or(|position| position == history.follows),
+                    "{} belongs to another history than the file before it; choose a moment up to revision {after}",
+                    file.name
+                );
+                position = Some(history.end());
+                history.changes.retain_mut(|changes| {
+                    changes.events.retain(|event| event.revision() <= until);
+                    !changes.events.is_empty()
+                });
+                after = history.last_revision();
+                visit(history)?;
+                if after >= until {
+                    return Ok(());
+                }
+            }
+            timeline.changes = self.bucket.files(self.number).await?.0;
+        }
+        let next = self.snapshots.iter().find(|snapshot| snapshot.revision >= missing_until);
+        let advice = next.map(|next| format!(", or from revision {} on", next.revision));
+        bail!(
+            "timeline {} lacks the revisions {} to {missing_until}{cause}; choose a moment before them{}",
+            self.number,
+            after + 1,
+            advice.unwrap_or_default()
+        )
+    }
+
+    /// Returns the newest revision at a time, which must not be after the end.
+    pub async fn revision_at(&self, time_ms: i64, end: &End) -> anyhow::Result<i64> {
+        // A damaged file before this snapshot does not matter.
+        let snapshot = self.snapshots.iter().rfind(|snapshot| snapshot.time_ms <= time_ms);
+        let mut low = snapshot.map_or(0, |snapshot| snapshot.revision).max(self.oldest_revision());
+        let mut high = end.position.revision;
+        // The wanted revision is between `low` and `high`.
+        let mut files =
+            &self.changes[self.changes.partition_point(|file| file.first_revision <= low)..];
+        while let Some(middle) = files.get(files.len() / 2)
+            && let Ok(Some(history)) = self.bucket.read(&middle.name).await
+        {
+            match history.changes.first().is_some_and(|first| first.until_ms <= time_ms) {
+                true => (low, files) = (middle.first_revision, &files[files.len() / 2 + 1..]),
+                false => (high, files) = (middle.first_revision, &files[..files.len() / 2]),
+            }
+        }
+        let (mut revision, mut next) = (low, None);
+        let note = |history: History| {
+            for Changes { after_ms, until_ms, events } in history.changes {
+                if until_ms > time_ms {
+                    next.get_or_insert((after_ms, until_ms));
+                } else if next.is_none() {
+                    revision = events.last().map_or(revision, Event::revision);
+                }
+            }
+            Ok(())
+        };
+        let read = self.read(low, high, note).await;
+        let Some((after_ms, until_ms)) = next else { return read.map(|()| revision) };
+        ensure!(
+            after_ms >= time_ms || until_ms - after_ms <= UNCERTAINTY_MAX_MS,
+            "the keeper received the changes from {} to {} late, so their times are not known; they begin with revision {}; \
+             choose a revision with `log`, and give it as --at",
+            time(after_ms),
+            time(until_ms),
+            revision + 1
+        );
+        let is_deleted =
+            revision == self.oldest_revision() && revision > self.begin.position.revision;
+        ensure!(snapshot.is_some() || !is_deleted, TOO_OLD);
+        Ok(revision)
+    }
+
+    /// Returns the snapshot from which a revision is made. With a time it prefers one that has the users of that time.
+    pub fn snapshot_for(
+        &self,
+        revision: i64,
+        time_ms: Option<i64>,
+    ) -> anyhow::Result<&SnapshotFile> {
+        let mut usable = self.snapshots.iter().filter(|snapshot| snapshot.revision <= revision);
+        let is_before =
+            |snapshot: &&SnapshotFile| time_ms.is_none_or(|time| snapshot.time_ms <= time);
+        usable.clone().rfind(is_before).or(usable.next()).ok_or_else(|| match self.snapshots.first() {
+            Some(first) => anyhow!(
+                "revision {revision} is older than the first snapshot of timeline {}; choose a moment from revision {} on",
+                self.number,
+                first.revision
+            ),
+            None => anyhow!("timeline {} has no snapshot yet; see the log of `keep`", self.number),
+        })
+    }
+
+    pub async fn download(
+        &self,
+        file: &SnapshotFile,
+        scratch_folder: &Path,
+    ) -> anyhow::Result<Snapshot> {
+        let (store, key) = (&self.bucket.store, self.bucket.key.clone());
+        let snapshot = Snapshot::download(store, &file.name, key, scratch_folder).await?;
+        ensure!(
+            snapshot.revision == file.revision,
+            "{} has revision {}",
+            file.name,
+            snapshot.revision
+        );
+        Ok(snapshot)
+    }
+}
+
+/// Returns the timeline and the revision of a moment; without one, the newest that has a snapshot. If several timelines have a
+/// revision, because the cluster was restored, the newest one counts.
+pub async fn locate(
+    timelines: &[Timeline],
+    moment: Option<Moment>,
+) -> anyhow::Result<(&Timeline, i64)> {
+    let mut later: Option<&Timeline> = None;
+    for timeline in timelines.iter().rev() {
+        let has_begun = match moment {
+            None => true,
+            Some(Moment::Revision(revision)) => timeline.oldest_revision() <= revision,
+            Some(Moment::TimeMs(time_ms)) => timeline.begin.time_ms <= time_ms,
+        };
+        if !has_begun {
+            later = Some(timeline);
+            continue;
+        }
+        let end = match (timeline.end().await, moment) {
+            // The reader names the damaged file if it needs it.
+            (Err(error), Some(Moment::Revision(revision))) if error.is::<Unreadable>() => {
+                return Ok((timeline, revision));
+            }
+            (end, _) => end?,
+        };
+        let last = end.position.revision;
+        let newest_snapshot = timeline.snapshots.last().map_or(0, |snapshot| snapshot.revision);
+        match moment {
+            None => return Ok((timeline, last.max(newest_snapshot))),
+            Some(Moment::Revision(revision)) if revision <= last || revision == newest_snapshot => {
+                return Ok((timeline, revision));
+            }
+            Some(Moment::TimeMs(time_ms)) if time_ms <= end.complete_ms => {
+                return Ok((timeline, timeline.revision_at(time_ms, &end).await?));
+            }
+            _ => {}
+        }
+        let ends = format!(
+            "timeline {} ends at {}, revision {last}",
+            timeline.number,
+            time(end.complete_ms)
+        );
+        match later {
+            None => bail!(
+                "the moment is not kept yet: {ends}; wait some seconds, or choose an older timeline with --timeline"
+            ),
+            Some(Timeline { begin, .. }) => bail!(
+                "the moment is in a hole: {ends}, and the next one begins at {}, revision {}, because {}",
+                time(begin.time_ms),
+                begin.position.revision,
+                begin.reason
+            ),
+        }
+    }
+    bail!(TOO_OLD)
+}

@@ -1,0 +1,568 @@
+//! `undo`: shows a plan, and writes keys of the past into the running cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::bail;
+use bytes::Bytes;
+use metastore_proto::error_text::EtcdError;
+use metastore_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use metastore_proto::etcdserverpb::request_op::Request;
+use metastore_proto::etcdserverpb::response_op::Response;
+use metastore_proto::etcdserverpb::{
+    Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, TxnResponse,
+};
+use metastore_proto::repeat::is_lost;
+use metastore_proto::rpc;
+use serde::Serialize;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::cluster::{Cluster, Refusal, is_refusal};
+use crate::kubernetes::NAMESPACES;
+use crate::past::{Past, Search};
+use crate::plan::{self, Action, Choices, Item, Plan, Write};
+use crate::selection::{Selection, State};
+use crate::source::{self, Source};
+use crate::text::{self, DAY_MS, Moment, count, now_ms, shell_word};
+
+/// Limits of one transaction, below those of a member with default options. Two levels of transactions have the keys.
+const BATCH_BYTES: usize = 1 << 20;
+const GROUP_KEYS: usize = 60;
+const BATCH_KEYS: usize = GROUP_KEYS * GROUP_KEYS;
+/// Bytes of a key's transaction besides its key and value.
+const OVERHEAD_BYTES: usize = 64;
+/// Pause between two waves.
+const WAVE_PAUSE: Duration = Duration::from_secs(2);
+/// A deletion counts as stopped when it has taken nothing for so long. The namespace controller waits 5 s before it begins.
+const QUIET: Duration = Duration::from_secs(10);
+const QUIET_TIMEOUT: Duration = Duration::from_secs(180);
+/// How often the objects that a controller has deleted again are written again.
+const REPAIRS_MAX: usize = 2;
+/// How often a transaction is sent whose response is lost. Its conditions make that safe.
+const SENDS_MAX: usize = 5;
+/// Kinds or names in one line of the plan, and warnings in the plan.
+const SHOWN_MAX: usize = 8;
+
+/// The flags of `undo`.
+#[derive(clap::Args)]
+pub struct Flags {
+    #[command(flatten)]
+    pub source: source::Flags,
+    /// A revision; with a kept history also a time such as 2026-12-20T12:00:00Z, or an age such as 2h [default: just before the last
+    /// deletion; in a snapshot file its newest revision]
+    #[arg(long, value_name = "MOMENT")]
+    at: Option<Moment>,
+    #[command(flatten)]
+    choices: Choices,
+    /// Only show the plan
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not ask
+    #[arg(long, short)]
+    yes: bool,
+    /// Name every key in the plan
+    #[arg(long, short)]
+    verbose: bool,
+    /// Compare again after this time, and repair what a controller of Kubernetes has deleted meanwhile. 0s: do not
+    #[arg(long, default_value = "30s", value_parser = text::duration, value_name = "DURATION")]
+    compare_after: Duration,
+    /// The command by which the user has called this one, for the line that says how to take the undo back
+    #[arg(long, hide = true)]
+    command_name: Option<String>,
+}
+
+/// The result of an undo.
+#[derive(Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Report {
+    revision: i64,
+    timeline: Option<u32>,
+    create: usize,
+    change: usize,
+    delete: usize,
+    leave: usize,
+    written: usize,
+    pub not_written: usize,
+    take_back_revision: Option<i64>,
+    text: String,
+}
+
+/// An undo that is going on.
+pub struct Undo<'a> {
+    pub cluster: &'a Cluster,
+    pub selection: &'a Selection,
+    pub flags: &'a Flags,
+    /// Whether stdout is for JSON, so that the text goes to stderr.
+    pub prints_json: bool,
+    pub report: Report,
+}
+
+impl Undo<'_> {
+    fn say(&mut self, line: &str) {
+        match self.prints_json {
+            true => eprintln!("{line}"),
+            false => drop(text::print(line)),
+        }
+        self.report.text += &format!("{line}\n");
+    }
+
+    pub async fn run(&mut self, source: &Source, scratch_folder: &Path) -> anyhow::Result<()> {
+        let Self { cluster, selection, flags, .. } = *self;
+        // Fails early for wrong endpoints or credentials.
+        cluster.header(&selection.origin()).await?;
+        let search = Search { cluster, selection, is_exact: flags.choices.exact, scratch_folder };
+        let past = search.past(source, flags.at, flags.source.timeline.is_none()).await?;
+        let (plan, present) = self.plan(&past, &flags.choices).await?;
+        let root = selection.root.as_ref().filter(|root| {
+            let is_marked =
+                |state: &State| state.get(*root).map(|pair| selection.registry.is_marked(pair));
+            is_marked(&present) == Some(true) && is_marked(&past.state) == Some(false)
+        });
+        self.show(&past, &plan, root.is_some());
+        if plan.writes.is_empty() {
+            self.say("there is nothing to write");
+            return Ok(());
+        }
+        if flags.dry_run {
+            return Ok(());
+        }
+        if !flags.yes {
+            eprint!("Go on? Type yes: ");
+            let mut reply = String::new();
+            tokio::task::block_in_place(|| std::io::stdin().read_line(&mut reply))?;
+            if !["yes", "y"].contains(&reply.trim().to_lowercase().as_str()) {
+                bail!("nothing was written; type yes, or give --yes");
+            }
+        }
+        let written = self.carry_out(&past, plan.writes, root).await;
+        if let Some(revision) = self.report.take_back_revision {
+            self.say(&format!("take it back with: {}", self.take_back(source, revision)));
+        }
+        written
+    }
+
+    async fn plan(&self, past: &Past, choices: &Choices) -> anyhow::Result<(Plan, State)> {
+        let revision = self.cluster.header(&self.selection.origin()).await?.revision;
+        let present = self.cluster.state(self.selection, revision).await?;
+        Ok((
+            plan::plan(self.cluster, self.selection, choices, &past.state, &present).await?,
+            present,
+        ))
+    }
+
+    fn take_back(&self, source: &Source, revision: i64) -> String {
+        let Flags { command_name, choices, .. } = self.flags;
+        let mut words =
+            vec![self.selection.text.clone(), format!("--at={revision}"), "--exact".to_owned()];
+        if let (Source::Kept(_), Some(from), None) = (source, &self.flags.source.from, command_name)
+        {
+            words.push(format!("--from={from}"));
+        }
+        if self.selection.registry.0 != "/registry/" {
+            words.push(format!("--kubernetes-prefix={}", self.selection.registry.0));
+        }
+        words.extend(
+            (!choices.with.is_empty()).then(|| format!("--with={}", choices.with.join(","))),
+        );
+        let words: Vec<_> = words.iter().map(|word| shell_word(word)).collect();
+        format!(
+            "{} {}",
+            command_name.as_deref().unwrap_or("metastore-history undo"),
+            words.join(" ")
+        )
+    }
+
+    fn show(&mut self, past: &Past, plan: &Plan, is_being_deleted: bool) {
+        let revision = past.revision;
+        let headline = match &past.cause {
+            Some(cause) => format!("{cause}. The undo goes back to revision {revision}:"),
+            None => format!("{} goes back to revision {revision}:", self.selection.text),
+        };
+        self.say(&headline);
+        let mut counts = [0; 3];
+        for (position, (action, verb)) in
+            [(Action::Create, "create"), (Action::Change, "change"), (Action::Delete, "delete")]
+                .into_iter()
+                .enumerate()
+        {
+            let items: Vec<_> = plan
+                .writes
+                .iter()
+                .filter(|write| write.action == action)
+                .map(|write| &write.item)
+                .collect();
+            counts[position] = items.len();
+            self.row(verb, &items, action != Action::Create, "");
+        }
+        for (reason, items) in &plan.left {
+            self.row(
+                "leave",
+                &items.iter().collect::<Vec<_>>(),
+                Plan::names_objects(reason),
+                reason,
+            );
+        }
+        let has_objects = plan.writes.iter().any(|write| !write.item.kind.is_empty());
+        let is_old = past.time_ms.is_some_and(|time_ms| now_ms() - time_ms > DAY_MS);
+        let own = [
+            (
+                is_being_deleted,
+                "the deletion still goes on. The undo stops it first, and also brings back what it takes until then",
+            ),
+            (
+                is_old && has_objects,
+                "the moment is older than a day. If Kubernetes was upgraded since, it may not read the old objects",
+            ),
+        ];
+        let own = own.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text);
+        let warnings: Vec<_> =
+            own.chain(past.warnings.iter().chain(&plan.warnings).map(String::as_str)).collect();
+        let shown = if self.flags.verbose { warnings.len() } else { warnings.len().min(SHOWN_MAX) };
+        for warning in &warnings[..shown] {
+            self.say(&format!("  check         {warning}"));
+        }
+        if shown < warnings.len() {
+            self.say(&format!(
+                "  check         {} more; --verbose shows them",
+                warnings.len() - shown
+            ));
+        }
+        let [create, change, delete] = counts;
+        let leave = plan.left.values().map(Vec::len).sum();
+        let text = std::mem::take(&mut self.report.text);
+        self.report = Report {
+            revision,
+            timeline: past.timeline,
+            create,
+            change,
+            delete,
+            leave,
+            text,
+            ..Report::default()
+        };
+    }
+
+    /// Prints one line about some keys: their names if they are few or `names` asks for them, otherwise their number by kind.
+    fn row(&mut self, verb: &str, items: &[&Item], names: bool, reason: &str) {
+        if items.is_empty() {
+            return;
+        }
+        let named = |item: &&Item| format!("{} {}", item.kind, item.name).trim_start().to_owned();
+        let mut parts: Vec<_> = items.iter().map(named).collect();
+        if !names && items.len() > SHOWN_MAX / 2 && items.iter().all(|item| !item.kind.is_empty()) {
+            let mut kinds: BTreeMap<&str, usize> = BTreeMap::new();
+            items.iter().for_each(|item| *kinds.entry(&item.kind).or_default() += 1);
+            let mut kinds: Vec<_> = kinds.into_iter().collect();
+            kinds.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
+            parts = kinds.into_iter().map(|(kind, count)| format!("{kind} {count}")).collect();
+        }
+        if parts.len() > SHOWN_MAX {
+            parts.splice(SHOWN_MAX.., ["…".to_owned()]);
+        }
+        let reason = if reason.is_empty() { String::new() } else { format!(": {reason}") };
+        self.say(&format!("  {verb:<6}{:>6}  {}{reason}", items.len(), parts.join(", ")));
+        for item in items.iter().filter(|_| self.flags.verbose) {
+            self.say(&format!("                  {}", named(item)));
+        }
+    }
+
+    /// Writes a plan. `marked_root` is the key of a Namespace or definition whose deletion still goes on.
+    async fn carry_out(
+        &mut self,
+        past: &Past,
+        mut writes: Vec<Write>,
+        marked_root: Option<&Bytes>,
+    ) -> anyhow::Result<()> {
+        let missing_only = Choices { exact: false, ..self.flags.choices.clone() };
+        if let Some(root) = marked_root {
+            self.stop_deletion(past, root).await?;
+            writes.retain(|write| write.action != Action::Create);
+            writes.splice(..0, self.plan(past, &missing_only).await?.0.writes);
+        }
+        let started = Instant::now();
+        let done = self.write(&writes).await?;
+        self.say(&format!(
+            "wrote {} in {:.1} s",
+            count(done.len(), "key"),
+            started.elapsed().as_secs_f64()
+        ));
+
+        let created = done.into_iter().filter(|write| write.action == Action::Create);
+        let (may_be_collected, created): (Vec<_>, BTreeSet<_>) =
+            created.map(|write| (write.may_have_owner, &write.key)).unzip();
+        let is_deleted = |state: &State| {
+            self.selection.root.as_ref().is_some_and(|root| {
+                state.get(root).is_none_or(|pair| self.selection.registry.is_marked(pair))
+            })
+        };
+        let pause = self.flags.compare_after;
+        let is_in_danger = marked_root.is_some() || may_be_collected.contains(&true);
+        if pause.is_zero() || !is_in_danger || is_deleted(&past.state) {
+            return Ok(());
+        }
+        let selection = self.selection;
+        for repairs in 0..=REPAIRS_MAX {
+            self.say(&format!(
+                "comparing again in {pause:?}, because controllers may delete objects"
+            ));
+            sleep(pause).await;
+            let (plan, present) = self.plan(past, &missing_only).await?;
+            if let Some(root) = &selection.root
+                && present.get(root).is_none_or(|pair| selection.registry.is_marked(pair))
+            {
+                bail!(
+                    "{} was deleted again; find the client that deletes it, and repeat the undo",
+                    selection.text
+                );
+            }
+            let mut missing = plan.writes;
+            missing.retain(|write| marked_root.is_some() || created.contains(&write.key));
+            missing.extend(marked_root.and_then(|root| self.lost_finalizer(past, &present, root)));
+            let items: Vec<_> = missing.iter().map(|write| &write.item).collect();
+            if missing.is_empty() {
+                self.say("nothing is missing");
+                break;
+            } else if repairs < REPAIRS_MAX {
+                self.row("repair", &items, true, "");
+                self.write(&missing).await?;
+            } else {
+                self.report.not_written += missing.len();
+                self.row("failed", &items, true, "a controller deletes them each time; restart kube-controller-manager, and repeat the undo");
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the write that puts a root back as it was, whatever it is now.
+    fn root_write(&self, past: &Past, root: &Bytes, present_revision: i64) -> Write {
+        let item = Item { kind: String::new(), name: self.selection.text.clone() };
+        let (key, family, pair) = (root.clone(), root.clone(), past.state.get(root).cloned());
+        Write {
+            key,
+            item,
+            action: Action::Create,
+            present_revision,
+            pair,
+            wave: 0,
+            family,
+            may_have_owner: false,
+        }
+    }
+
+    /// At the end of its pass, the namespace controller takes its finalizer from the Namespace, also from one without a mark. A later
+    /// deletion would then leave the objects behind.
+    fn lost_finalizer(&self, past: &Past, present: &State, root: &Bytes) -> Option<Write> {
+        let now = present.get(root)?;
+        let [before, after] = [past.state.get(root)?, now]
+            .map(|pair| self.selection.registry.object(&pair.key, &pair.value));
+        let (before, after) = (before?, after?);
+        let is_lost = before.name.resource == NAMESPACES
+            && before.uid() == after.uid()
+            && before.spec != after.spec;
+        is_lost.then(|| self.root_write(past, root, now.mod_revision))
+    }
+
+    /// Takes the mark from a root, and waits until its controller has ended its pass.
+    async fn stop_deletion(&mut self, past: &Past, root: &Bytes) -> anyhow::Result<()> {
+        let Self { cluster, selection, .. } = *self;
+        let uid = |pair: &metastore_proto::KeyValue| {
+            Some(selection.registry.object(&pair.key, &pair.value)?.uid()?.to_owned())
+        };
+        let deadline = Instant::now() + QUIET_TIMEOUT;
+        // The controller writes the status of the root, and may end the deletion, between the plan and this write.
+        let revision = loop {
+            let present = cluster.get(root.clone(), 0).await?;
+            if present
+                .as_ref()
+                .is_some_and(|present| uid(present) != past.state.get(root).and_then(uid))
+                || Instant::now() > deadline
+            {
+                bail!("{} was changed since the plan; repeat the undo", selection.text);
+            }
+            let write =
+                self.root_write(past, root, present.map_or(0, |present| present.mod_revision));
+            let (revision, outcomes) = self.send(&[write]).await?;
+            if outcomes == [true] {
+                break revision;
+            }
+        };
+        self.report.written += 1;
+        self.say(&format!(
+            "{} is back. Waiting until its controller has stopped deleting",
+            selection.text
+        ));
+        let mut watch = cluster.watch(&selection.bounds(), revision + 1).await?;
+        let mut quiet = Instant::now() + QUIET;
+        while let Ok(events) = timeout_at(quiet.min(deadline), watch.next()).await {
+            if events?.iter().any(|event| {
+                past.state.contains_key(&event.pair.key) && selection.begins_deletion(event)
+            }) {
+                quiet = Instant::now() + QUIET;
+            }
+        }
+        let present =
+            State::from_iter(cluster.get(root.clone(), 0).await?.map(|pair| (root.clone(), pair)));
+        if let Some(write) = self.lost_finalizer(past, &present, root) {
+            self.send(&[write]).await?;
+        }
+        Ok(())
+    }
+
+    /// Writes keys, and names those that it could not write. Returns the others.
+    async fn write<'w>(&mut self, writes: &'w [Write]) -> anyhow::Result<Vec<&'w Write>> {
+        let (mut done, mut failed): (_, BTreeMap<String, Vec<&Item>>) =
+            (Vec::new(), BTreeMap::new());
+        for (position, wave) in writes.chunk_by(|a, b| a.wave == b.wave).enumerate() {
+            if position > 0 && wave[0].wave > 0 {
+                sleep(WAVE_PAUSE).await;
+            }
+            let mut waiting = batches(wave);
+            waiting.reverse();
+            while let Some(batch) = waiting.pop() {
+                let started = Instant::now();
+                match self.send(batch).await {
+                    Ok((_, outcomes)) => {
+                        for (write, is_written) in batch.iter().zip(outcomes) {
+                            match is_written {
+                                true => done.push(write),
+                                false => failed
+                                    .entry("a client has written them since the plan".into())
+                                    .or_default()
+                                    .push(&write.item),
+                            }
+                        }
+                    }
+                    Err(error) if !is_about_one_key(&error) => {
+                        return Err(error.context("the undo has ended in the middle; repeat it"));
+                    }
+                    Err(error) if batch.len() == 1 => {
+                        failed.entry(error.to_string()).or_default().push(&batch[0].item)
+                    }
+                    Err(_) => {
+                        let (first, second) = batch.split_at(batch.len() / 2);
+                        waiting.extend([second, first]);
+                    }
+                }
+                // Leaves the cluster half of its time for its clients.
+                sleep(started.elapsed() * u32::from(!waiting.is_empty())).await;
+            }
+        }
+        self.report.written += done.len();
+        for (reason, items) in failed {
+            self.report.not_written += items.len();
+            self.row("failed", &items, true, &reason);
+        }
+        Ok(done)
+    }
+
+    /// Sends one transaction, in which each key has its own condition. Returns its revision, and for each key whether it is as wanted.
+    async fn send(&mut self, batch: &[Write]) -> anyhow::Result<(i64, Vec<bool>)> {
+        let nested = |success| TxnRequest { success, ..TxnRequest::default() };
+        let operation = |request| RequestOp { request: Some(Request::RequestTxn(request)) };
+        let group = |writes: &[Write]| {
+            operation(nested(writes.iter().map(conditional).map(operation).collect()))
+        };
+        let request = nested(batch.chunks(GROUP_KEYS).map(group).collect());
+        let before = self.cluster.header(&self.selection.origin()).await?.revision;
+        let mut sends = 1;
+        let response: TxnResponse = loop {
+            match self.cluster.ask(&rpc::TXN, &request).await {
+                Err(error)
+                    if sends < SENDS_MAX
+                        && error.downcast_ref().is_some_and(|Refusal(status)| is_lost(status)) =>
+                {
+                    // The lost transaction may have been executed.
+                    self.report.take_back_revision.get_or_insert(before);
+                    sends += 1;
+                }
+                response => break response?,
+            }
+        };
+        let revision = response.header.unwrap_or_default().revision;
+        let mut outcomes: Vec<_> =
+            inner(&response).flat_map(inner).map(|key| key.succeeded).collect();
+        if outcomes.contains(&true) {
+            self.report.take_back_revision.get_or_insert(revision - 1);
+        }
+        for (write, is_written) in
+            batch.iter().zip(&mut outcomes).filter(|(_, is_written)| !**is_written)
+        {
+            let content = |pair: &metastore_proto::KeyValue| (pair.value.clone(), pair.lease);
+            *is_written = self.cluster.get(write.key.clone(), 0).await?.as_ref().map(content)
+                == write.pair.as_ref().map(content);
+        }
+        Ok((revision, outcomes))
+    }
+}
+
+/// Returns the responses of the transactions in a transaction.
+fn inner(response: &TxnResponse) -> impl Iterator<Item = &TxnResponse> {
+    response.responses.iter().filter_map(|operation| match &operation.response {
+        Some(Response::ResponseTxn(response)) => Some(response),
+        _ => None,
+    })
+}
+
+/// Returns the transaction that writes a key if it is as the plan saw it.
+fn conditional(write: &Write) -> TxnRequest {
+    let key = write.key.clone();
+    let compare = Compare {
+        result: CompareResult::Equal.into(),
+        target: CompareTarget::Mod.into(),
+        key: key.clone(),
+        target_union: Some(TargetUnion::ModRevision(write.present_revision)),
+        ..Compare::default()
+    };
+    let request = match &write.pair {
+        Some(pair) => Request::RequestPut(PutRequest {
+            key,
+            value: pair.value.clone(),
+            lease: pair.lease,
+            ..PutRequest::default()
+        }),
+        None => {
+            Request::RequestDeleteRange(DeleteRangeRequest { key, ..DeleteRangeRequest::default() })
+        }
+    };
+    TxnRequest {
+        compare: vec![compare],
+        success: vec![RequestOp { request: Some(request) }],
+        failure: Vec::new(),
+    }
+}
+
+/// Cuts a wave into transactions, between families.
+fn batches(mut wave: &[Write]) -> Vec<&[Write]> {
+    let size = |write: &Write| {
+        2 * write.key.len()
+            + write.pair.as_ref().map_or(0, |pair| pair.value.len())
+            + OVERHEAD_BYTES
+    };
+    let mut batches = Vec::new();
+    while !wave.is_empty() {
+        let (mut keys, mut bytes) = (0, 0);
+        for family in wave.chunk_by(|a, b| a.family == b.family) {
+            bytes += family.iter().map(size).sum::<usize>();
+            if keys > 0 && (bytes > BATCH_BYTES || keys + family.len() > BATCH_KEYS) {
+                break;
+            }
+            keys += family.len();
+        }
+        let (batch, rest) = wave.split_at(keys);
+        batches.push(batch);
+        wave = rest;
+    }
+    batches
+}
+
+/// Whether a smaller transaction may succeed.
+fn is_about_one_key(error: &anyhow::Error) -> bool {
+    use EtcdError::{LeaseNotFound, PermissionDenied, RequestTooLarge, TooManyOps};
+    [TooManyOps, RequestTooLarge, LeaseNotFound, PermissionDenied]
+        .into_iter()
+        .any(|refusal| is_refusal(error, refusal))
+        || error
+            .downcast_ref()
+            .is_some_and(|Refusal(status)| status.message().contains("message larger than max"))
+}

@@ -1,0 +1,30 @@
+#!/usr/bin/env bash
+# `make e2e-undo`: metastore-history with S3, beside three versions of etcd, and under a real control plane.
+#
+#   LATE_SECONDS=420 HOLD_SECONDS=300 tests/history.sh     waits as a person would: see kubernetes/undo.sh
+set -euo pipefail
+
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+export METASTORE_TEST_PATIENCE=${METASTORE_TEST_PATIENCE:-3}
+say() { echo "history: $*" >&2; }
+
+# older_etcd VERSION: builds it once, and prints its path.
+older_etcd() {
+    local folder=${XDG_CACHE_HOME:-$HOME/.cache}/metastore/etcd-$1 go
+    if [ ! -x "$folder/etcd" ]; then
+        go=$(tests/tools/go.sh)
+        mkdir -p "$folder"
+        printf 'module older-etcd\n\ngo 1.26.0\n\nrequire go.etcd.io/etcd/server/v3 v%s\n' "$1" >"$folder/go.mod"
+        (cd "$folder" && GOTOOLCHAIN=local CGO_ENABLED=0 GOWORK=off "$go" build -mod=mod -buildvcs=false -trimpath -o etcd go.etcd.io/etcd/server/v3)
+    fi
+    echo "$folder/etcd"
+}
+
+say "MetaStore, with S3"
+METASTORE_TEST_S3=$(tests/kubernetes/install-stores.sh versitygw | tail -n 1)/versitygw cargo test --workspace --test members -- history:: --skip differential
+tests/kubernetes/control-plane.sh undo
+for etcd in "$(older_etcd 3.5.15)" "$(older_etcd 3.6.5)" "$(tests/tools/install.sh | tail -n 1)/etcd"; do
+    say "$("$etcd" --version | head -n 1)"
+    METASTORE_TEST_SUBJECT=etcd METASTORE_TEST_ETCD=$etcd cargo test --workspace --test members -- history:: --skip differential
+    METASTORE_BIN=$etcd tests/kubernetes/control-plane.sh undo
+done

@@ -1,0 +1,120 @@
+# A part of control-plane.sh, which sources it: a namespace with encrypted Secrets, a retained volume and custom resources with
+# owners is deleted and comes back, long after its deletion and in the middle of it. Then the same for a definition.
+#
+#   LATE_SECONDS   least time between the deletion and the first undo; the store is compacted meanwhile [default: 0]
+#   HOLD_SECONDS   how long nothing may be deleted again after each undo [default: 20]
+# shellcheck shell=bash
+
+history=${METASTORE_HISTORY_BIN:-${CARGO_TARGET_DIR:-$here/../../target}/debug/metastore-history}
+cat >"$work/encryption.yaml" <<YAML
+apiVersion: apiserver.config.k8s.io/v1
+kind: EncryptionConfiguration
+resources: [{resources: [secrets], providers: [{aescbc: {keys: [{name: key1, secret: $(openssl rand -base64 32)}]}}]}]
+YAML
+cat >"$work/audit.yaml" <<'YAML'
+apiVersion: audit.k8s.io/v1
+kind: Policy
+rules: [{level: Metadata, verbs: [create, update, patch, delete, deletecollection]}]
+YAML
+apiserver_options=(--encryption-provider-config="$work/encryption.yaml" --audit-policy-file="$work/audit.yaml" --audit-log-path="$work/audit.json")
+
+shop() { kubectl --namespace shop "$@"; }
+# owned_by KIND NAME: the owner references of an object.
+owned_by() { shop get "$1" "$2" -o jsonpath='[{"{"}apiVersion: {.apiVersion}, kind: {.kind}, name: {.metadata.name}, uid: {.metadata.uid}{"}"}]'; }
+# create KIND NAME OWNERS FIELDS
+create() {
+    printf '{apiVersion: %s, kind: %s, metadata: {name: %s, namespace: shop, ownerReferences: %s}, %s}\n' "${1%/*}" "${1##*/}" "$2" "$3" "$4" |
+        sed '1i ---' >"$work/object.yaml"
+    apply "$work/object.yaml"
+}
+# pods NAME: the selector and the template of a workload.
+pods() { echo "selector: {matchLabels: {app: $1}}, template: {metadata: {labels: {app: $1}}, spec: {tolerations: [{operator: Exists}], containers: [{name: none, image: none}]}}"; }
+
+fill_namespace() {
+    kubectl create namespace shop >/dev/null
+    # It shows that the API server still has the key.
+    kubectl create secret generic other --from-literal=a=b >/dev/null
+    local claim='accessModes: [ReadWriteOnce], storageClassName: "", resources: {requests: {storage: 1Gi}}'
+    create v1/PersistentVolume data '[]' 'spec: {capacity: {storage: 1Gi}, accessModes: [ReadWriteOnce], persistentVolumeReclaimPolicy: Retain, hostPath: {path: /data}}'
+    create apps/v1/StatefulSet db '[]' "spec: {$(pods db), volumeClaimTemplates: [{metadata: {name: data}, spec: {$claim}}]}"
+    create apps/v1/Deployment front '[]' "spec: {replicas: 2, $(pods front)}"
+    create v1/Service front '[]' 'spec: {selector: {app: front}, ports: [{port: 80}]}'
+    create v1/Secret password '[]' 'stringData: {password: open-sesame}'
+    create shop.example/v1/Parcel top '[]' 'spec: {}'
+    create shop.example/v1/Parcel middle "$(owned_by parcel top)" 'spec: {}'
+    create shop.example/v1/Parcel bottom "$(owned_by parcel middle)" 'spec: {}'
+    for number in $(seq 150); do
+        echo "---"$'\n'"{apiVersion: v1, kind: ConfigMap, metadata: {name: map-$number, namespace: shop}, data: {number: \"$number\"}}"
+    done >"$work/maps.yaml"
+    apply "$work/maps.yaml"
+    eventually "the namespace works" works
+}
+
+uids() {
+    kubectl get namespace shop -o jsonpath='{.metadata.uid} {.status.phase} {.spec.finalizers}{"\n"}'
+    shop get configmaps,secrets,serviceaccounts,services,deployments,replicasets,statefulsets,controllerrevisions,pvc,parcels \
+        -o jsonpath='{range .items[*]}{.kind}/{.metadata.name} {.metadata.uid} {.spec.clusterIP} {.metadata.deletionTimestamp}{"\n"}{end}'
+}
+works() {
+    # There is no kubelet that would end the Pods.
+    shop get pods -o jsonpath='{range .items[?(@.metadata.deletionTimestamp)]}{.metadata.name}{"\n"}{end}' |
+        xargs --no-run-if-empty "$bin/kubectl" --kubeconfig="$work/kubeconfig" --namespace shop delete pod --grace-period=0 --force
+    is Bound shop get pvc data-db-0 -o jsonpath='{.status.phase}' && is Bound kubectl get pv data -o jsonpath='{.status.phase}' &&
+        is "$(printf open-sesame | base64)" shop get secret password -o jsonpath='{.data.password}' &&
+        [ "$(shop get pods -o name | wc -l)" = 3 ]
+}
+is_as_before() { uids | diff "$work/uids" - >&2; }
+# check WHEN
+check() {
+    eventually "the namespace works again" works
+    eventually "all objects have their old UIDs" is_as_before
+    sleep "${HOLD_SECONDS:-20}"
+    is_as_before
+    say "$1: $(wc -l <"$work/uids") objects are back with their UIDs, and have stayed for ${HOLD_SECONDS:-20} s"
+}
+
+undo_deletions() {
+    local from=--from=$work/history errors deleted
+    export ETCDCTL_ENDPOINTS=$clients
+    start keeper "$history" keep --to="$work/history" --spool-dir="$work/spool"
+    fill_namespace
+    create v1/Secret token "$(owned_by parcel top)" 'stringData: {a: b}'
+    uids >"$work/uids"
+    errors=$(server_errors)
+
+    kubectl delete namespace shop --wait=false
+    deleted=$SECONDS
+    is_gone() {
+        shop delete pods --all --grace-period=0 --force
+        [[ $(kubectl get namespace shop 2>&1) == *NotFound* ]]
+    }
+    eventually "the namespace is gone" is_gone
+    is_forgotten() { [[ $("$history" undo namespace/shop --dry-run 2>&1) == *"give --from"* ]]; }
+    eventually "the store has forgotten it" is_forgotten
+    until [ $((SECONDS - deleted)) -ge "${LATE_SECONDS:-0}" ]; do sleep 1; done
+    "$history" log namespace/shop "$from" --audit-log="$work/audit.json" | grep -E ' mark .*/namespaces/shop +by admin with kubectl'
+    say "undoing $((SECONDS - deleted)) s after the deletion"
+    "$history" undo namespace/shop "$from" --yes --compare-after=10s
+    check "long after the deletion"
+
+    kubectl delete namespace shop --wait=false
+    # The controller has begun, and has not reached all resources.
+    "$etcd_bin/etcdctl" watch --prefix /registry/configmaps/shop/ | { grep -q -m 1 DELETE && touch "$work/begun"; } &
+    processes+=($!)
+    timeout 60 bash -c "until [ -e '$work/begun' ]; do sleep 0.01; done"
+    "$history" undo namespace/shop "$from" --yes --compare-after=10s | tee "$work/middle"
+    grep -q 'the deletion still goes on' "$work/middle"
+    check "in the middle of the deletion"
+
+    # The garbage collector would take this Secret with its owner, and only the undo of the namespace brings it back.
+    shop delete secret token
+    uids >"$work/uids"
+    kubectl delete crd parcels.shop.example
+    "$history" undo crd/parcels.shop.example "$from" --yes --compare-after=10s
+    check "the definition"
+
+    [ "$(server_errors)" = "$errors" ] || { say "the API server has had errors: $(counts)"; return 1; }
+    kubectl delete namespace shop --wait=false
+    eventually "the namespace can be deleted as any other" is_gone
+    is "" "$etcd_bin/etcdctl" get --prefix --keys-only /registry/configmaps/shop/
+}

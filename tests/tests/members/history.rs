@@ -1,0 +1,381 @@
+//! `metastore-history` beside real members. `METASTORE_TEST_SUBJECT=etcd` runs these tests with etcd, and
+//! `METASTORE_TEST_S3=PATH/versitygw` with S3 in the place of a folder. `make e2e-undo` does both.
+
+#![allow(missing_docs, clippy::unwrap_used)]
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use metastore_proto::etcdserverpb as pb;
+use metastore_tests::client::{decode, revision};
+use metastore_tests::member::free_port;
+use metastore_tests::programs::{metastorectl, subject};
+use metastore_tests::{Client, Member, MemberBuilder, eventually};
+use serde_json::Value;
+use tempfile::TempDir;
+
+mod export;
+mod keep;
+mod objects;
+mod undo;
+
+/// For one step of a keeper.
+const LIMIT: Duration = Duration::from_secs(30);
+/// Two keys as age-keygen writes them.
+const AGE_KEYS: [&str; 2] = [
+    "AGE-SECRET-KEY-1ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYGSUZRZYL",
+    "AGE-SECRET-KEY-1YG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3Q0KAHAN",
+];
+
+async fn within(test: impl Future<Output = ()>) {
+    metastore_tests::within(
+        Duration::from_secs(180) * u32::try_from(metastore_tests::effort()).unwrap(),
+        test,
+    )
+    .await;
+}
+
+/// A process that ends with the test.
+struct Process(Child);
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// A member, a bucket, and a folder for other files.
+struct Setup {
+    member: Member,
+    client: Client,
+    folder: TempDir,
+    /// The program and the address of the S3 server.
+    s3: Option<(PathBuf, String)>,
+    s3_process: Option<Process>,
+    /// Flags of each command.
+    flags: Vec<String>,
+}
+
+impl Setup {
+    async fn new() -> Self {
+        Self::of(MemberBuilder::new(subject()).start().await)
+    }
+
+    fn of(member: Member) -> Self {
+        let s3 = std::env::var_os("METASTORE_TEST_S3")
+            .map(|program| (program.into(), format!("127.0.0.1:{}", free_port())));
+        let folder = tempfile::tempdir().unwrap();
+        let mut setup = Self {
+            client: member.client(),
+            member,
+            folder,
+            s3,
+            s3_process: None,
+            flags: Vec::new(),
+        };
+        fs::create_dir_all(setup.path("away/bucket")).unwrap();
+        setup.bring_bucket_back();
+        setup
+    }
+
+    fn path(&self, name: &str) -> String {
+        self.folder.path().join(name).to_str().unwrap().to_owned()
+    }
+
+    fn location(&self) -> String {
+        if self.s3.is_some() {
+            "s3://bucket/history".to_owned()
+        } else {
+            self.path("buckets/bucket/history")
+        }
+    }
+
+    fn from(&self) -> String {
+        format!("--from={}", self.location())
+    }
+
+    /// Returns the files of a folder of the history, in the order of their names.
+    fn files(&self, folder: &str) -> Vec<PathBuf> {
+        let entries = fs::read_dir(self.path(&format!("buckets/bucket/history/{folder}")))
+            .into_iter()
+            .flatten();
+        let mut files: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
+        // A file that is being written has a number behind its name.
+        files.retain(|file| !file.to_string_lossy().contains('#'));
+        files.sort();
+        files
+    }
+
+    fn take_bucket_away(&mut self) {
+        self.s3_process = None;
+        fs::rename(self.path("buckets"), self.path("away")).unwrap();
+        // A keeper that is faster has made the folder anew.
+        while fs::write(self.path("buckets"), "").is_err() {
+            let _ = fs::remove_dir_all(self.path("buckets"));
+        }
+    }
+
+    fn bring_bucket_back(&mut self) {
+        let _ = fs::remove_file(self.path("buckets"));
+        while fs::rename(self.path("away"), self.path("buckets")).is_err() {
+            let _ = fs::remove_dir_all(self.path("buckets"));
+        }
+        if let Some((program, address)) = &self.s3 {
+            let mut command = Command::new(program);
+            command.args([
+                "--quiet",
+                "--access=access",
+                "--secret=secret-secret",
+                "--port",
+                address,
+                "posix",
+                &self.path("buckets"),
+            ]);
+            self.s3_process = Some(Process(command.stdout(Stdio::null()).spawn().unwrap()));
+        }
+    }
+
+    /// Gives each command the file with one of [`AGE_KEYS`].
+    fn encrypt(&mut self, key: usize) {
+        fs::write(self.path("age.key"), AGE_KEYS[key]).unwrap();
+        self.flags = vec![format!("--age-key-file={}", self.path("age.key"))];
+    }
+
+    fn command(&self, arguments: &[&str]) -> Command {
+        let mut command = Command::new(metastorectl().with_file_name("metastore-history"));
+        command.args(arguments).args(&self.flags).env("ETCDCTL_ENDPOINTS", self.member.endpoint());
+        if let Some((_, address)) = &self.s3 {
+            command.envs([
+                ("AWS_ACCESS_KEY_ID", "access"),
+                ("AWS_SECRET_ACCESS_KEY", "secret-secret"),
+                ("AWS_REGION", "us-east-1"),
+            ]);
+            command.env("AWS_ENDPOINT", format!("http://{address}"));
+        }
+        command
+    }
+
+    /// Returns stdout, or all output if the command fails.
+    fn attempt(&self, arguments: &[&str]) -> Result<String, String> {
+        outcome(&mut self.command(arguments))
+    }
+
+    #[track_caller]
+    fn run(&self, arguments: &[&str]) -> String {
+        self.attempt(arguments).unwrap_or_else(|output| panic!("{arguments:?} failed:\n{output}"))
+    }
+
+    /// Asserts that a command fails with a text.
+    #[track_caller]
+    fn refuses(&self, arguments: &[&str], text: &str) {
+        assert_has(&self.attempt(arguments).expect_err("the command must fail"), text);
+    }
+
+    /// Runs metastorectl.
+    #[track_caller]
+    fn control(&self, arguments: &[&str]) {
+        outcome(
+            Command::new(metastorectl())
+                .args(["--endpoints", &self.member.endpoint(), "--command-timeout=60s"])
+                .args(arguments),
+        )
+        .unwrap();
+    }
+
+    /// Starts a keeper. One with the same name has the same spool.
+    fn keep(&self, name: &str, flags: &[&str]) -> Keeper {
+        let (address, log) =
+            (format!("127.0.0.1:{}", free_port()), self.path(&format!("{name}.log")));
+        let mut command = self.command(&[
+            "keep",
+            "--interval=100ms",
+            "--to",
+            &self.location(),
+            "--listen",
+            &address,
+        ]);
+        command.args(["--spool-dir", &self.path(name)]).args(flags);
+        command.stderr(File::options().create(true).append(true).open(&log).unwrap());
+        Keeper { process: Process(command.spawn().unwrap()), address, log }
+    }
+
+    fn status(&self) -> Result<Value, String> {
+        Ok(serde_json::from_str(&self.attempt(&["status", &self.from(), "-w", "json"])?).unwrap())
+    }
+
+    /// Waits until the newest timeline has a snapshot and ends with this revision. Returns the status.
+    async fn until_kept(&self, revision: i64) -> Value {
+        eventually(&format!("revision {revision} is kept"), LIMIT, || async {
+            let status = self.status()?;
+            let newest = status["timelines"].as_array().unwrap().last().unwrap();
+            match newest["revision"] == revision && newest["snapshots"] != 0 {
+                true => Ok(status),
+                false => Err(status.to_string()),
+            }
+        })
+        .await
+    }
+
+    async fn put(&self, key: &str, value: &str) -> i64 {
+        self.put_leased(key, value, 0).await
+    }
+
+    async fn put_leased(&self, key: &str, value: &str, lease: i64) -> i64 {
+        let request = pb::PutRequest {
+            key: key.to_owned().into(),
+            value: value.to_owned().into(),
+            lease,
+            ..Default::default()
+        };
+        revision(self.client.kv.clone().put(request).await.unwrap().into_inner().header)
+    }
+
+    async fn grant(&self, ttl: i64) -> i64 {
+        let lease =
+            self.client.lease.clone().lease_grant(pb::LeaseGrantRequest { ttl, id: 0 }).await;
+        lease.unwrap().into_inner().id
+    }
+
+    async fn revoke(&self, id: i64) {
+        self.client.lease.clone().lease_revoke(pb::LeaseRevokeRequest { id }).await.unwrap();
+    }
+
+    async fn delete_prefix(&self, prefix: &str) -> i64 {
+        let (key, range_end) =
+            (prefix.to_owned().into(), metastore_revision_model::prefix_end(prefix.as_bytes()));
+        let request = pb::DeleteRangeRequest { key, range_end, prev_kv: false };
+        revision(self.client.kv.clone().delete_range(request).await.unwrap().into_inner().header)
+    }
+
+    async fn revision(&self) -> i64 {
+        self.client.get("any").await.unwrap().1
+    }
+
+    async fn compact(&self, revision: i64) {
+        self.client
+            .kv
+            .clone()
+            .compact(pb::CompactionRequest { revision, physical: true })
+            .await
+            .unwrap();
+    }
+
+    /// Writes one more revision, and compacts all before it.
+    async fn forget(&self) -> i64 {
+        let revision = self.put("clock", "tick").await;
+        self.compact(revision).await;
+        revision
+    }
+
+    async fn keys(&self, prefix: &str) -> Keys {
+        keys_at(&self.client, prefix, 0).await
+    }
+}
+
+/// The value and the lease of each key.
+type Keys = BTreeMap<String, (String, i64)>;
+
+async fn keys_at(client: &Client, prefix: &str, revision: i64) -> Keys {
+    let (key, range_end) =
+        (prefix.to_owned().into(), metastore_revision_model::prefix_end(prefix.as_bytes()));
+    let request = pb::RangeRequest { key, range_end, revision, ..Default::default() };
+    let response =
+        client.kv.clone().max_decoding_message_size(usize::MAX).range(request).await.unwrap();
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    response
+        .into_inner()
+        .kvs
+        .iter()
+        .map(decode)
+        .map(|pair| (text(&pair.key), (text(&pair.value), pair.lease)))
+        .collect()
+}
+
+fn outcome(command: &mut Command) -> Result<String, String> {
+    let output = tokio::task::block_in_place(|| command.stdin(Stdio::null()).output()).unwrap();
+    let [stdout, stderr] =
+        [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+    if output.status.success() { Ok(stdout) } else { Err(stdout + &stderr) }
+}
+
+#[track_caller]
+fn assert_has(output: &str, text: &str) {
+    assert!(output.contains(text), "{text:?} is not in:\n{output}");
+}
+
+/// Restores a snapshot file with metastoreutl or etcdutl, and starts a member on it.
+async fn restored(utility: &Path, file: &str, builder: MemberBuilder) -> Member {
+    let (name, peer, data) =
+        (builder.member_name(), builder.peer_url(), format!("{file}.{}", rand::random::<u32>()));
+    let mut command = Command::new(utility);
+    command.args([
+        "snapshot",
+        "restore",
+        file,
+        "--data-dir",
+        &data,
+        "--name",
+        name,
+        "--initial-advertise-peer-urls",
+        &peer,
+    ]);
+    outcome(
+        command
+            .arg(format!("--initial-cluster={name}={peer}"))
+            .arg("--initial-cluster-token=metastore-tests"),
+    )
+    .unwrap();
+    builder.data_folder(Path::new(&data)).start().await
+}
+
+/// Starts a MetaStore on a snapshot file.
+async fn restored_by_us(file: &str) -> Member {
+    let builder = MemberBuilder::new(metastore_tests::Program::MetaStore);
+    restored(&metastorectl().with_file_name("metastoreutl"), file, builder).await
+}
+
+/// A running `keep`. If the test fails, its log is shown.
+struct Keeper {
+    process: Process,
+    address: String,
+    log: String,
+}
+
+impl Keeper {
+    fn log(&self) -> String {
+        fs::read_to_string(&self.log).unwrap()
+    }
+
+    async fn until_logged(&self, text: &str) {
+        eventually(&format!("the keeper logs {text:?}"), LIMIT, || async {
+            self.log().contains(text).then_some(()).ok_or_else(|| self.log())
+        })
+        .await;
+    }
+
+    fn signal(&self, signal: rustix::process::Signal) {
+        rustix::process::kill_process(rustix::process::Pid::from_child(&self.process.0), signal)
+            .unwrap();
+    }
+
+    fn stop(mut self) {
+        self.signal(rustix::process::Signal::TERM);
+        assert!(self.process.0.wait().unwrap().success());
+    }
+
+    fn status(&self) -> Value {
+        serde_json::from_str(&metastore_tests::http::get(&self.address, "/status").text()).unwrap()
+    }
+}
+
+impl Drop for Keeper {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("--- {}\n{}", self.log, fs::read_to_string(&self.log).unwrap_or_default());
+        }
+    }
+}

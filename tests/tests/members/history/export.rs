@@ -1,0 +1,130 @@
+//! `export`: each revision of a kept history is the cluster's, by HashKV.
+
+use metastore_tests::Program;
+use metastore_tests::programs::tool;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+
+use super::*;
+
+pub fn put(key: &str, lease: i64) -> pb::RequestOp {
+    let value = rand::random::<u64>().to_string().into();
+    let request = pb::PutRequest { key: key.to_owned().into(), value, lease, ..Default::default() };
+    pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(request)) }
+}
+
+/// Makes one random change.
+async fn change(setup: &Setup, random: &mut StdRng, leases: &mut Vec<i64>) {
+    let key = random.random_range(0..30);
+    match random.random_range(0..10) {
+        0 => leases.push(setup.grant(random.random_range(500..600)).await),
+        1 if leases.len() > 1 => setup.revoke(leases.swap_remove(0)).await,
+        2 => drop(setup.delete_prefix(&format!("k/{key}")).await),
+        _ => {
+            let lease = leases.get(random.random_range(0..4)).copied().unwrap_or(0);
+            // Not in the order of their keys.
+            let puts = (0..random.random_range(1..4))
+                .map(|step| put(&format!("k/{}", (key + 23 * step) % 30), lease));
+            setup
+                .client
+                .kv
+                .clone()
+                .txn(pb::TxnRequest { success: puts.collect(), ..Default::default() })
+                .await
+                .unwrap();
+        }
+    }
+}
+
+/// Exports random revisions of a random history with leases, compactions, joined files and several snapshots.
+async fn exports_are_the_history(program: Program, utility: &Path, restores_on: Program) {
+    let seed = metastore_tests::seed();
+    println!("SEED={seed}");
+    let mut random = StdRng::seed_from_u64(seed);
+    let setup = Setup::of(MemberBuilder::new(program).start().await);
+    let mut leases = Vec::new();
+    for _ in 0..20 {
+        change(&setup, &mut random, &mut leases).await;
+    }
+    let _keeper = setup.keep("keeper", &["--join-interval=200ms"]);
+    setup.until_kept(setup.revision().await).await;
+    let mut moments = Vec::new();
+    for round in 0..10 {
+        for _ in 0..random.random_range(1..40) {
+            change(&setup, &mut random, &mut leases).await;
+        }
+        // Some versions of etcd cannot hash the compact revision.
+        let revision = if round % 2 == 0 {
+            setup.put("k/last", "").await
+        } else {
+            setup.put("k/gone", "").await.max(setup.delete_prefix("k/gone").await)
+        };
+        moments.push((
+            revision,
+            setup.client.hash_kv(revision).await.unwrap(),
+            setup.keys("k/").await,
+        ));
+        setup.until_kept(revision).await;
+        if round % 3 == 1 {
+            setup.compact(revision - random.random_range(0..2)).await;
+        }
+    }
+    let file = setup.path("export.db");
+    for (position, (revision, hash, keys)) in moments.into_iter().enumerate() {
+        let at = format!("--at={revision}");
+        setup.run(&[
+            "export",
+            &setup.from(),
+            &at,
+            &format!("--compact-revision={}", hash.compact_revision),
+            &file,
+        ]);
+        let found = outcome(Command::new(utility).args([
+            "hashkv",
+            &file,
+            "--write-out=json",
+            &format!("--rev={revision}"),
+        ]));
+        let found: Value = serde_json::from_str(&found.unwrap()).unwrap();
+        // A snapshot of the same revision can be from after the compaction.
+        if found["compactRevision"] == hash.compact_revision {
+            assert_eq!(found["hash"], hash.hash, "revision {revision}: {found}");
+        } else {
+            assert!(position % 3 == 1, "revision {revision}: {found}, and {hash:?}");
+        }
+        if position >= 8 {
+            setup.run(&["export", &setup.from(), &at, &file]);
+            let copy = restored(utility, &file, MemberBuilder::new(restores_on)).await;
+            assert_eq!(copy.client().get("any").await.unwrap().1, revision);
+            assert_eq!(keys_at(&copy.client(), "k/", 0).await, keys);
+            for (_, id) in keys.values().filter(|(_, id)| leases.contains(id)) {
+                let lease = copy
+                    .client()
+                    .lease
+                    .lease_time_to_live(pb::LeaseTimeToLiveRequest { id: *id, keys: false })
+                    .await;
+                assert!((500..600).contains(&lease.unwrap().into_inner().granted_ttl));
+            }
+        }
+    }
+    setup.run(&["export", &setup.from(), "--without=k/1", &file]);
+    let mut wanted = setup.keys("k/").await;
+    wanted.retain(|key, _| !key.starts_with("k/1"));
+    assert_eq!(keys_at(&restored_by_us(&file).await.client(), "k/", 0).await, wanted);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn exports_have_the_hashes_of_the_cluster() {
+    within(exports_are_the_history(
+        subject(),
+        &metastorectl().with_file_name("metastoreutl"),
+        Program::MetaStore,
+    ))
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs programs of others"]
+async fn etcdutl_restores_the_exports_of_an_etcd() {
+    within(exports_are_the_history(Program::Etcd, &tool("etcdutl"), Program::Etcd)).await;
+}

@@ -1,0 +1,473 @@
+//! `keep`, and the commands that read its history, when things fail.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+
+use metastore_tests::Program;
+use metastore_tests::programs::tool;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use rustix::process::Signal;
+use tokio::time::sleep;
+
+use super::*;
+
+impl Setup {
+    /// Returns the kept changes of a prefix.
+    fn log(&self, prefix: &str) -> Vec<Value> {
+        let log = self.run(&["log", &format!("prefix={prefix}"), &self.from(), "-w", "json"]);
+        log.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+    }
+
+    /// Asserts that the history has each revision after the first one once.
+    async fn assert_all_kept(&self) {
+        let newest = self.revision().await;
+        assert_eq!(self.until_kept(newest).await["holes"], 0);
+        let revisions: Vec<_> =
+            self.log("").iter().map(|line| line["revision"].as_i64().unwrap()).collect();
+        assert!(revisions.iter().copied().eq(2..=newest), "{revisions:?}");
+    }
+
+    /// Starts a keeper, and waits for its first snapshot.
+    async fn kept(&self, flags: &[&str]) -> Keeper {
+        let keeper = self.keep("keeper", flags);
+        self.until_kept(self.revision().await).await;
+        keeper
+    }
+
+    /// Writes a key, and waits until it is in a file of its own.
+    async fn put_kept(&self, key: &str, value: &str) -> i64 {
+        let revision = self.put(key, value).await;
+        self.until_kept(revision).await;
+        revision
+    }
+
+    fn exported(&self, moment: &str) -> Result<i64, String> {
+        let output = self.attempt(&[
+            "export",
+            &self.from(),
+            "--at",
+            moment,
+            "-w",
+            "json",
+            &self.path("export.db"),
+        ])?;
+        Ok(serde_json::from_str::<Value>(&output).unwrap()["revision"].as_i64().unwrap())
+    }
+}
+
+/// Writes a key again and again until it is aborted. The number is the last acknowledged revision.
+fn writer(client: Client) -> (tokio::task::JoinHandle<()>, Arc<AtomicI64>) {
+    let acknowledged = Arc::new(AtomicI64::new(0));
+    let last = acknowledged.clone();
+    let task = tokio::spawn(async move {
+        while let Ok(revision) = client.put("load", "x").await {
+            last.store(revision, Ordering::Relaxed);
+            sleep(Duration::from_millis(5)).await;
+        }
+    });
+    (task, acknowledged)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn compacted_keys_come_back_from_an_encrypted_history() {
+    within(async {
+        let mut setup = Setup::new().await;
+        setup.encrypt(0);
+        setup.put("a/untouched", "top secret").await;
+        setup.put("a/changed", "first").await;
+        let keeper = setup.kept(&[]).await;
+        setup.put_kept("a/changed", "top secret too").await;
+        let wanted = setup.keys("a/").await;
+        let deleted = setup.delete_prefix("a/").await;
+        setup.until_kept(deleted).await;
+        setup.until_kept(setup.forget().await).await;
+
+        let log = setup.log("a/");
+        assert_eq!(
+            log.iter().map(|line| line["change"].as_str().unwrap()).collect::<Vec<_>>(),
+            ["change", "delete", "delete"]
+        );
+        for line in &log[..2] {
+            let revision = eventually("the time is kept", LIMIT, || async {
+                setup.exported(line["time"].as_str().unwrap())
+            })
+            .await;
+            assert_eq!(revision, line["revision"]);
+        }
+        assert_has(
+            &setup.exported("2001-01-01T00:00:00Z").unwrap_err(),
+            "older than the kept history",
+        );
+        assert_has(&setup.exported("2101-01-01T00:00:00Z").unwrap_err(), "not kept yet");
+        assert_has(
+            &metastore_tests::http::get(&keeper.address, "/metrics").text(),
+            "metastore_history_lag_seconds",
+        );
+
+        // From the present backwards, which needs no snapshot.
+        let snapshot = &setup.files("000001/snapshots")[0];
+        keeper.stop();
+        fs::rename(snapshot, setup.path("snapshot")).unwrap();
+        assert_has(
+            &setup.run(&["undo", "prefix=a/", &setup.from(), "--yes"]),
+            &format!("revision {deleted}"),
+        );
+        assert_eq!(setup.keys("a/").await, wanted);
+
+        // From the snapshot forwards, because the cluster has compacted the end of the history.
+        fs::rename(setup.path("snapshot"), snapshot).unwrap();
+        setup.delete_prefix("a/").await;
+        setup.forget().await;
+        assert_has(
+            &setup.run(&["undo", "prefix=a/", &setup.from(), "--yes"]),
+            "a later deletion is not in it",
+        );
+        assert_eq!(setup.keys("a/").await, wanted);
+
+        let name = snapshot.file_name().unwrap().to_str().unwrap();
+        setup.run(&[
+            "undo",
+            "key=a/changed",
+            &format!("{}/000001/snapshots/{name}", setup.from()),
+            "--exact",
+            "--yes",
+        ]);
+        assert_eq!(setup.keys("a/changed").await["a/changed"].0, "first");
+
+        for file in [setup.files("000001/changes"), setup.files("000001/snapshots")].concat() {
+            assert!(fs::read(file).unwrap().starts_with(b"age-encryption.org/"));
+        }
+        setup.encrypt(1);
+        setup.refuses(&["log", "prefix=a/", &setup.from()], "another key");
+        setup.flags.clear();
+        setup.refuses(&["log", "prefix=a/", &setup.from()], "give --age-key-file");
+        // A keeper that lacks the key must not go on in plain text.
+        setup.keep("careless", &[]).until_logged("give --age-key-file").await;
+        assert!(setup.files("000002").is_empty());
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_keepers_and_a_bucket_that_are_killed_at_random_leave_no_hole() {
+    within(async {
+        let seed = metastore_tests::seed();
+        println!("SEED={seed}");
+        let mut random = StdRng::seed_from_u64(seed);
+        let mut setup = Setup::new().await;
+        let flags = ["--join-interval=1s"];
+        let mut keepers = vec![setup.keep("0", &flags), setup.keep("1", &flags)];
+        setup.until_kept(1).await;
+        let (writer, _) = writer(setup.client.clone());
+        for _ in 0..10 * metastore_tests::effort() {
+            let pause = Duration::from_millis(random.random_range(100..1000));
+            let number = random.random_range(0..2);
+            match random.random_range(0..4) {
+                0 => {
+                    setup.take_bucket_away();
+                    sleep(pause).await;
+                    setup.bring_bucket_back();
+                }
+                1 => {
+                    keepers[number].signal(Signal::STOP);
+                    sleep(pause * 3).await;
+                    keepers[number].signal(Signal::CONT);
+                }
+                fault => {
+                    keepers.remove(number);
+                    if fault == 2 {
+                        let _ = fs::remove_dir_all(setup.path(&number.to_string()));
+                    }
+                    keepers.insert(number, setup.keep(&number.to_string(), &flags));
+                }
+            }
+            sleep(pause).await;
+        }
+        writer.abort();
+        setup.put("last", "").await;
+        setup.assert_all_kept().await;
+        eventually("small files are joined", LIMIT, || async {
+            setup.files("000001/hours").pop().ok_or(String::new())
+        })
+        .await;
+        setup.assert_all_kept().await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn changes_wait_on_disk_while_the_bucket_is_away() {
+    within(async {
+        let mut setup = Setup::new().await;
+        let keeper = setup.kept(&[]).await;
+        setup.take_bucket_away();
+        for _ in 0..20 {
+            setup.put("a", "").await;
+        }
+        keeper.until_logged("cannot write to the bucket").await;
+        let status = eventually("the keeper reports its lag", LIMIT, || async {
+            Some(keeper.status())
+                .filter(|status| status["lagSeconds"].as_f64() > Some(2.0))
+                .ok_or(String::new())
+        })
+        .await;
+        assert_has(status["error"].as_str().unwrap(), "cannot write to the bucket");
+        // Only the spool has the changes now.
+        setup.compact(setup.revision().await).await;
+        drop(keeper);
+        setup.bring_bucket_back();
+        let keeper = setup.keep("keeper", &[]);
+        setup.assert_all_kept().await;
+        eventually("the lag has gone", LIMIT, || async {
+            let status = keeper.status();
+            (status["lagSeconds"].as_f64() < Some(2.0) && status["error"] == "")
+                .then_some(())
+                .ok_or(status.to_string())
+        })
+        .await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_full_spool_keeps_what_waits() {
+    within(async {
+        let mut setup = Setup::new().await;
+        let keeper = setup.kept(&["--spool-bytes=1"]).await;
+        setup.take_bucket_away();
+        let (writer, _) = writer(setup.client.clone());
+        keeper.until_logged("reached --spool-bytes").await;
+        assert_eq!(fs::read_dir(setup.path("keeper")).unwrap().count(), 2, "one file and the lock");
+        writer.abort();
+        setup.put("last", "").await;
+        setup.bring_bucket_back();
+        setup.assert_all_kept().await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_hole_is_named_and_never_bridged() {
+    within(async {
+        let setup = Setup::new().await;
+        let keeper = setup.kept(&[]).await;
+        let kept = setup.put("a/1", "old").await;
+        let wanted = setup.keys("a/").await;
+        setup.until_kept(kept).await;
+        keeper.stop();
+        let lost = setup.delete_prefix("a/").await;
+        let next = setup.forget().await;
+        let keeper = setup.keep("keeper", &[]);
+        let status = setup.until_kept(next).await;
+        let reason = format!("the revisions {lost} to {next} were compacted before they were kept");
+        assert_eq!(
+            (&status["holes"], &status["timelines"][1]["reason"]),
+            (&1.into(), &reason.as_str().into())
+        );
+        assert_has(&setup.exported(&lost.to_string()).unwrap_err(), &reason);
+        assert_eq!(setup.exported(&kept.to_string()), Ok(kept));
+        setup.refuses(&["undo", "prefix=a/", &setup.from()], "before that is a hole");
+        setup.run(&["undo", "prefix=a/", &setup.from(), "--yes", &format!("--at={kept}")]);
+        assert_eq!(setup.keys("a/").await, wanted);
+        eventually("the keeper reports the hole", LIMIT, || async {
+            (keeper.status()["holes"] == 1).then_some(()).ok_or(String::new())
+        })
+        .await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_time_during_a_pause_of_the_keeper_is_refused() {
+    within(async {
+        let setup = Setup::new().await;
+        setup.kept(&[]).await.stop();
+        let revision = setup.put("a", "").await;
+        // Longer than the uncertainty that is accepted.
+        sleep(Duration::from_secs(6)).await;
+        let _keeper = setup.kept(&[]).await;
+        let refusal = eventually("the time is kept", LIMIT, || async {
+            let since = setup.log("a")[0]["time"].as_str().unwrap().to_owned();
+            setup.exported(&since)?;
+            let (second, _) = since.split_once('.').ok_or("it is a whole second")?;
+            Ok(setup.exported(&format!("{second}Z")))
+        });
+        assert_has(
+            &refusal.await.unwrap_err(),
+            &format!("their times are not known; they begin with revision {revision}"),
+        );
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restored_cluster_begins_a_timeline_also_with_the_same_id_and_revision() {
+    within(async {
+        let mut setup = Setup::new().await;
+        let file = setup.path("backup.db");
+        setup.put("a", "common").await;
+        setup.control(&["snapshot", "save", &file]);
+        let keeper = setup.kept(&[]).await;
+        let revision = setup.put_kept("a", "first life").await;
+        keeper.signal(Signal::STOP);
+        setup.member.kill();
+        let utility = match subject() {
+            Program::Etcd => tool("etcdutl"),
+            Program::MetaStore => metastorectl().with_file_name("metastoreutl"),
+        };
+        setup.member = restored(&utility, &file, setup.member.builder().clone()).await;
+        setup.client = setup.member.client();
+        assert_eq!(setup.put("a", "second life").await, revision);
+        keeper.signal(Signal::CONT);
+        keeper.until_logged("the cluster was restored: it no longer has revision").await;
+        setup.until_kept(revision).await;
+
+        setup.put("a", "present").await;
+        for (timeline, value) in [("1", "first life"), ("2", "second life")] {
+            setup.run(&[
+                "undo",
+                "key=a",
+                &setup.from(),
+                "--exact",
+                "--yes",
+                "--timeline",
+                timeline,
+                &format!("--at={revision}"),
+            ]);
+            assert_eq!(setup.keys("a").await["a"].0, value);
+        }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_keeper_of_another_cluster_waits_until_the_first_has_stopped() {
+    within(async {
+        let setup = Setup::new().await;
+        let first = setup.kept(&[]).await;
+        let other = Member::start(subject()).await;
+        // The longer interval makes it wait longer than a busy machine can hold the first one up.
+        let second = setup.keep("other", &["--endpoints", &other.endpoint(), "--interval=500ms"]);
+        second.until_logged("give each cluster its own --to").await;
+        setup.put_kept("a", "").await;
+        assert!(setup.files("000002").is_empty());
+        first.stop();
+        second.until_logged("the cluster was restored or replaced").await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_damaged_or_missing_file_is_named_and_the_next_snapshot_ends_it() {
+    within(async {
+        let setup = Setup::new().await;
+        let _keeper = setup.kept(&[]).await;
+        for value in ["2", "3", "4", "5"] {
+            setup.put_kept("a", value).await;
+        }
+        let files = setup.files("000001/changes");
+        let mut damaged = fs::read(&files[1]).unwrap();
+        let middle = damaged.len() / 2;
+        damaged[middle] ^= 1;
+        fs::write(&files[1], damaged).unwrap();
+        assert_has(&setup.exported("5").unwrap_err(), "lacks the revisions 3 to 3: cannot read");
+        fs::remove_file(&files[1]).unwrap();
+        setup.refuses(&["log", "key=a", &setup.from()], "lacks the revisions 3 to 3");
+        assert_eq!(setup.exported("2"), Ok(2));
+
+        // Only a snapshot has the users, so a new user makes one.
+        setup.control(&["user", "add", "ann:secret"]);
+        eventually("there is a second snapshot", LIMIT, || async {
+            setup.files("000001/snapshots").get(1).cloned().ok_or(String::new())
+        })
+        .await;
+        let revision = setup.put_kept("a", "6").await;
+        assert_eq!(setup.exported(&revision.to_string()), Ok(revision));
+        let copy = restored_by_us(&setup.path("export.db")).await;
+        outcome(Command::new(metastorectl()).args([
+            "--endpoints",
+            &copy.endpoint(),
+            "user",
+            "get",
+            "ann",
+        ]))
+        .unwrap();
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn old_files_are_deleted_and_the_rest_stays_whole() {
+    within(async {
+        let setup = Setup::new().await;
+        setup.put("first", "").await;
+        setup.kept(&[]).await.stop();
+        setup.put("lost", "").await;
+        setup.forget().await;
+        let keeper = setup.kept(&["--keep=2s", "--join-interval=100ms"]).await;
+        let (writer, _) = writer(setup.client.clone());
+        let first = eventually("files are joined", LIMIT, || async {
+            setup.files("000002/hours").first().cloned().ok_or(String::new())
+        })
+        .await;
+        eventually("old files are deleted", LIMIT, || async {
+            (!first.exists() && setup.files("000001/snapshots").is_empty())
+                .then_some(())
+                .ok_or(String::new())
+        })
+        .await;
+        writer.abort();
+        let newest = setup.put_kept("last", "").await;
+        keeper.stop();
+        let status = setup.status().unwrap();
+        let oldest = status["timelines"].as_array().unwrap().last().unwrap()["fromRevision"]
+            .as_i64()
+            .unwrap();
+        for revision in [oldest, (oldest + newest) / 2, newest] {
+            assert_eq!(setup.exported(&revision.to_string()), Ok(revision));
+        }
+        assert_has(&setup.exported("2").unwrap_err(), "older than");
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_history_outlives_its_member_and_all_members() {
+    within(async {
+        let mut cluster = metastore_tests::Cluster::start(subject(), 3).await;
+        let endpoints = cluster.endpoints().join(",");
+        let setup = Setup::of(cluster.members.pop().unwrap());
+        let keeper = setup.keep("keeper", &["--endpoints", &endpoints]);
+        setup.until_kept(1).await;
+        setup.put_kept("a", "").await;
+        cluster.members[0].kill();
+        eventually("there is a leader", LIMIT, || async {
+            setup.client.put("a", "").await.map_err(|status| status.to_string())
+        })
+        .await;
+        let (writer, acknowledged) = writer(setup.client.clone());
+        let kept = eventually("the keeper goes on at another member", LIMIT, || async {
+            setup.status()?["revision"]
+                .as_i64()
+                .filter(|revision| *revision > 20)
+                .ok_or(String::new())
+        })
+        .await;
+        cluster.members[1].kill();
+        setup.member.signal(Signal::KILL);
+        drop(keeper);
+        writer.await.unwrap();
+
+        setup.run(&["export", &setup.from(), &setup.path("export.db")]);
+        let (pair, revision) =
+            restored_by_us(&setup.path("export.db")).await.client().get("load").await.unwrap();
+        assert!((kept..=acknowledged.load(Ordering::Relaxed) + 1).contains(&revision));
+        let pair = pair.unwrap();
+        assert_eq!(
+            (pair.mod_revision, pair.version),
+            (revision, revision - pair.create_revision + 1)
+        );
+    })
+    .await;
+}

@@ -1,0 +1,201 @@
+//! The rules for objects of Kubernetes, with objects in JSON. `tests/kubernetes/undo.sh` has a real control plane.
+
+use serde_json::json;
+
+use super::*;
+
+const MARK: &str = "2026-12-20T12:03:17Z";
+
+impl Setup {
+    /// Writes an object whose UID is its name.
+    async fn object(&self, path: &str, kind: &str, owners: &[&str]) -> i64 {
+        self.object_with(path, kind, owners, json!({})).await
+    }
+
+    async fn object_with(
+        &self,
+        path: &str,
+        kind: &str,
+        owners: &[&str],
+        mut metadata: Value,
+    ) -> i64 {
+        if metadata["uid"].is_null() {
+            metadata["uid"] = json!(path.rsplit('/').next());
+        }
+        metadata["ownerReferences"] =
+            owners.iter().map(|name| json!({"name": name, "uid": name})).collect();
+        self.put(
+            &format!("/registry/{path}"),
+            &json!({"kind": kind, "metadata": metadata}).to_string(),
+        )
+        .await
+    }
+
+    async fn mark(&self, path: &str, kind: &str) -> i64 {
+        self.object_with(path, kind, &[], json!({"deletionTimestamp": MARK})).await
+    }
+
+    /// Returns the revision of an object's last change.
+    async fn written(&self, path: &str) -> Option<i64> {
+        self.client.get(format!("/registry/{path}")).await.unwrap().0.map(|pair| pair.mod_revision)
+    }
+
+    async fn delete_objects(&self, paths: &[&str]) {
+        for path in paths {
+            self.delete_prefix(&format!("/registry/{path}")).await;
+        }
+    }
+}
+
+const DEFINITION: &str = "apiextensions.k8s.io/customresourcedefinitions/parcels.example.com";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_namespace_comes_back_with_owners_first_and_without_orphans() {
+    within(async {
+        let setup = Setup::new().await;
+        let objects: [(&str, &str, &[&str]); 14] = [
+            ("namespaces/shop", "Namespace", &[]),
+            ("example.com/parcels/shop/top", "Parcel", &[]),
+            ("deployments/shop/middle", "Deployment", &["top"]),
+            ("replicasets/shop/bottom", "ReplicaSet", &["middle"]),
+            ("pods/shop/running", "Pod", &["bottom"]),
+            ("pods/shop/bare", "Pod", &[]),
+            ("configmaps/shop/of-pod", "ConfigMap", &["running"]),
+            ("configmaps/shop/of-orphan", "ConfigMap", &["of-pod"]),
+            ("configmaps/shop/of-node", "ConfigMap", &["running", "node"]),
+            ("configmaps/shop/ring-1", "ConfigMap", &["ring-2"]),
+            ("configmaps/shop/ring-2", "ConfigMap", &["ring-1"]),
+            ("gone.example/things/shop/thing", "Thing", &[]),
+            ("services/endpoints/shop/patroni", "Endpoints", &[]),
+            ("jobs/shop/job", "Job", &[]),
+        ];
+        for (path, kind, owners) in objects {
+            setup.object(path, kind, owners).await;
+        }
+        for (path, kind) in [
+            (DEFINITION, "CustomResourceDefinition"),
+            ("minions/node", "Node"),
+            ("example.com/shop/one", "Shop"),
+        ] {
+            setup.object(path, kind, &[]).await;
+        }
+        setup.mark("configmaps/shop/leaving", "ConfigMap").await;
+        let marked = setup.mark("namespaces/shop", "Namespace").await;
+        setup.mark("namespaces/shop", "Namespace").await;
+        setup.delete_objects(&objects.map(|(path, ..)| path)).await;
+        // It is no object of the namespace, although its key looks so.
+        setup.delete_objects(&["example.com/shop/one", "configmaps/shop/leaving"]).await;
+
+        let text = setup.run(&[
+            "undo",
+            "namespace/shop",
+            "--yes",
+            "--without=jobs",
+            "--compare-after=100ms",
+        ]);
+        assert_has(
+            &text,
+            &format!("namespace/shop was marked for deletion at {MARK}, revision {marked}"),
+        );
+        assert_has(&text, "ConfigMap of-pod, ConfigMap of-orphan: their owners are gone");
+        assert_has(&text, "Thing thing: their definitions are gone");
+        assert_has(&text, "Pod bare: no controller makes them anew");
+        assert_has(&text, "ConfigMap leaving: they were being deleted");
+        assert_has(&text, "nothing is missing");
+        let first = setup.written("namespaces/shop").await.unwrap();
+        let mut waves = Vec::new();
+        for (path, ..) in objects {
+            waves.push(setup.written(path).await.map_or(-1, |revision| revision - first));
+        }
+        assert_eq!(waves, [0, 0, 0, 1, -1, -1, -1, -1, 0, 0, 0, -1, 0, -1], "{text}");
+        assert_eq!(setup.written("example.com/shop/one").await, None);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_objects_win_and_those_that_are_deleted_again_are_repaired() {
+    within(async {
+        let setup = Setup::new().await;
+        setup.object("namespaces/shop", "Namespace", &[]).await;
+        for name in ["remade", "kept"] {
+            setup.object(&format!("deployments/shop/{name}"), "Deployment", &[]).await;
+            setup.object(&format!("replicasets/shop/{name}-1"), "ReplicaSet", &[name]).await;
+        }
+        setup.mark("namespaces/shop", "Namespace").await;
+        setup.delete_objects(&["deployments", "replicasets", "namespaces"]).await;
+        let remade = setup
+            .object_with("deployments/shop/remade", "Deployment", &[], json!({"uid": "new"}))
+            .await;
+
+        let mut undo = setup.command(&["undo", "namespace/shop", "--yes", "--compare-after=3s"]);
+        let undo = undo.stdout(Stdio::piped()).spawn().unwrap();
+        eventually("the ReplicaSet is back", LIMIT, || async {
+            setup.written("replicasets/shop/kept-1").await.ok_or(String::new())
+        })
+        .await;
+        setup.delete_objects(&["replicasets"]).await;
+        let text = String::from_utf8(
+            tokio::task::block_in_place(|| undo.wait_with_output()).unwrap().stdout,
+        )
+        .unwrap();
+        assert_has(&text, "Deployment remade: other objects have their names now");
+        assert_has(&text, "ReplicaSet remade-1: their owners are gone");
+        assert_has(&text, "repair     1  ReplicaSet kept-1");
+        assert_eq!(setup.written("deployments/shop/remade").await, Some(remade));
+        assert!(setup.written("replicasets/shop/kept-1").await.is_some());
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_definition_comes_back_with_its_objects_in_the_namespaces_that_exist() {
+    within(async {
+        let setup = Setup::new().await;
+        setup.object(DEFINITION, "CustomResourceDefinition", &[]).await;
+        setup.object("namespaces/shop", "Namespace", &[]).await;
+        for namespace in ["shop", "gone"] {
+            setup.object(&format!("example.com/parcels/{namespace}/one"), "Parcel", &[]).await;
+        }
+        setup.mark(DEFINITION, "CustomResourceDefinition").await;
+        setup.delete_objects(&["example.com", DEFINITION]).await;
+        setup
+            .refuses(&["undo", "crd/others.example.com", "--at=3"], "did not exist at that moment");
+        let text = setup.run(&["undo", "crd/parcels.example.com", "--yes"]);
+        assert_has(&text, "Parcel gone/one: their namespaces are gone");
+        assert!(
+            setup.written("example.com/parcels/shop/one").await >= setup.written(DEFINITION).await,
+            "{text}"
+        );
+        assert!(!setup.keys("/registry/apiext").await.values().next().unwrap().0.contains(MARK));
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_encrypted_value_comes_back_only_if_the_cluster_still_uses_its_key() {
+    within(async {
+        let setup = Setup::new().await;
+        setup.object("namespaces/shop", "Namespace", &[]).await;
+        setup.put("/registry/secrets/shop/password", "k8s:enc:aescbc:v1:old:cipher:text").await;
+        setup.put("/registry/secrets/other/token", "k8s:enc:aescbc:v1:older:text").await;
+        setup.mark("namespaces/shop", "Namespace").await;
+        setup.delete_objects(&["secrets/shop", "namespaces"]).await;
+        let untouched = setup.revision().await;
+        for what in ["namespace/shop", "prefix=/registry/"] {
+            setup.refuses(
+                &["undo", what, "--yes", "--at=4"],
+                "some secrets are encrypted with k8s:enc:aescbc:v1:old,",
+            );
+        }
+        assert_eq!(setup.revision().await, untouched);
+        assert_has(
+            &setup.run(&["undo", "namespace/shop", "--dry-run", "--trust-encryption-keys"]),
+            "Secret password",
+        );
+        setup.put("/registry/secrets/other/second", "k8s:enc:aescbc:v1:old:text").await;
+        setup.run(&["undo", "namespace/shop", "--yes", "--compare-after=0s"]);
+        assert!(setup.written("secrets/shop/password").await.is_some());
+    })
+    .await;
+}

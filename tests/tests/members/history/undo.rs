@@ -1,0 +1,222 @@
+//! `undo` and `log` of plain keys, from the cluster and from snapshot files.
+
+use std::io::{BufRead, BufReader, Read, Write};
+
+use super::*;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deleted_prefix_comes_back_and_the_undo_can_be_undone() {
+    within(async {
+        let setup = Setup::new().await;
+        let (living, ended) = (setup.grant(600).await, setup.grant(600).await);
+        for (key, lease) in
+            [("a/1", 0), ("a/2", 0), ("a/held", living), ("a/lost", ended), ("b", 0)]
+        {
+            setup.put_leased(key, "old", lease).await;
+        }
+        let mut wanted = setup.keys("a/").await;
+        let deleted = setup.delete_prefix("a/").await;
+        setup.put("a/2", "new").await;
+        setup.put("a/3", "new").await;
+        // The end of a lease is not the deletion that the user means.
+        setup.put_leased("a/lock", "", ended).await;
+        setup.revoke(ended).await;
+        let (before, untouched) = (setup.keys("a/").await, setup.revision().await);
+
+        let plan = setup.run(&["undo", "prefix=a/", "--dry-run"]);
+        assert_has(&plan, &format!("4 keys were deleted at revision {deleted}"));
+        assert_has(&plan, "create     2  a/1, a/held\n");
+        assert_has(&plan, "a/lost: their leases have ended");
+        assert_has(&plan, "a/2: they have changed since");
+        setup.refuses(&["undo", "prefix=a/"], "nothing was written");
+        assert_eq!(setup.revision().await, untouched);
+
+        let done = setup.run(&["undo", "prefix=a/", "--yes"]);
+        let mut expected = before.clone();
+        expected.extend(["a/1", "a/held"].map(|key| (key.to_owned(), wanted[key].clone())));
+        assert_eq!(setup.keys("a/").await, expected);
+        assert_eq!(setup.revision().await, untouched + 1, "one transaction has all keys");
+
+        let (_, back) =
+            done.trim_end().split_once("take it back with: metastore-history ").unwrap();
+        setup.run(&back.split(' ').chain(["--yes"]).collect::<Vec<_>>());
+        assert_eq!(setup.keys("a/").await, before);
+
+        setup.run(&["undo", "prefix=a/", "--exact", "--yes", &format!("--at={}", deleted - 1)]);
+        wanted.remove("a/lost");
+        assert_eq!(setup.keys("a/").await, wanted);
+        assert_has(
+            &setup.run(&["undo", "key=a/1", &format!("--at={}", deleted - 1)]),
+            "there is nothing to write",
+        );
+
+        let log = setup.run(&["log", "key=a/1"]);
+        let changes: Vec<_> =
+            log.lines().map(|line| line.split_whitespace().nth(2).unwrap()).collect();
+        assert_eq!(changes, ["create", "delete", "create", "delete", "create"], "{log}");
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_that_a_client_writes_after_the_plan_stays() {
+    within(async {
+        let setup = Setup::new().await;
+        let lease = setup.grant(600).await;
+        for (key, lease) in [("a/1", 0), ("a/2", 0), ("a/3", lease), ("a/4", 0)] {
+            setup.put_leased(key, "old", lease).await;
+        }
+        setup.delete_prefix("a/").await;
+        let mut undo = setup.command(&["undo", "prefix=a/"]);
+        let mut undo = undo
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null())
+            .spawn()
+            .unwrap();
+        let mut output = BufReader::new(undo.stdout.take().unwrap());
+        let mut text = String::new();
+        output.read_line(&mut text).unwrap();
+
+        setup.put("a/2", "new").await;
+        setup.revoke(lease).await;
+        undo.stdin.take().unwrap().write_all(b"yes\n").unwrap();
+        output.read_to_string(&mut text).unwrap();
+        assert!(!undo.wait().unwrap().success(), "{text}");
+        assert_has(&text, "a/2: a client has written them since the plan");
+        assert_has(&text, "a/3: etcdserver: requested lease not found");
+        let values: Vec<_> = setup
+            .keys("a/")
+            .await
+            .into_iter()
+            .map(|(key, (value, _))| format!("{key}={value}"))
+            .collect();
+        assert_eq!(values, ["a/1=old", "a/2=new", "a/4=old"]);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn many_and_large_keys_come_back_within_the_limits_of_the_member() {
+    within(async {
+        let builder = MemberBuilder::new(subject())
+            .flag("--max-txn-ops=40")
+            .flag("--max-request-bytes=700000");
+        let setup = Setup::of(builder.start().await);
+        for number in 0..10 {
+            setup.put(&format!("a/large/{number}"), &"x".repeat(600_000)).await;
+        }
+        for number in 0..60 {
+            let puts = (0..40).map(|key| export::put(&format!("a/{number}/{key}"), 0));
+            setup
+                .client
+                .kv
+                .clone()
+                .txn(pb::TxnRequest { success: puts.collect(), ..Default::default() })
+                .await
+                .unwrap();
+        }
+        let wanted = setup.keys("a/").await;
+        setup.delete_prefix("a/").await;
+        assert_has(&setup.run(&["undo", "prefix=a/", "--yes"]), "wrote 2410 keys");
+        assert!(setup.keys("a/").await == wanted);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deletions_one_by_one_are_named_and_compacted_ones_need_a_snapshot() {
+    within(async {
+        let setup = Setup::new().await;
+        setup.put("a/1", "first").await;
+        setup.put("a/1", "second").await;
+        let whole = setup.put("a/2", "second").await;
+        let (wanted, file) = (setup.keys("a/").await, setup.path("backup.db"));
+        setup.control(&["snapshot", "save", &file]);
+        setup.refuses(&["undo", "prefix=a/"], "prefix=a/ has no deletion since revision 1");
+        setup.delete_prefix("a/1").await;
+        setup.delete_prefix("a/2").await;
+        assert_has(
+            &setup.run(&["undo", "prefix=a/", "--dry-run"]),
+            &format!("deleted 1 more key; --at={whole} includes them"),
+        );
+
+        setup.compact(setup.revision().await).await;
+        setup.refuses(&["undo", "prefix=a/", "--yes"], "give --from");
+        setup.refuses(&["undo", "prefix=a/", "--yes", &format!("--at={whole}")], "it is compacted");
+        setup.refuses(&["undo", "prefix=a/", "--at=1h"], "only a kept history has times");
+        setup.refuses(
+            &["undo", "prefix=a/", "--from", &file, "--at=99"],
+            &format!("has the revisions 1 to {whole}"),
+        );
+        setup.run(&["undo", "prefix=a/", "--yes", "--from", &file]);
+        assert_eq!(setup.keys("a/").await, wanted);
+        setup.run(&["undo", "key=a/1", "--yes", "--exact", "--from", &file, "--at=2"]);
+        assert_eq!(setup.keys("a/1").await["a/1"].0, "first");
+        assert_eq!(setup.run(&["log", "prefix=a/", "--from", &file]).lines().count(), 3);
+
+        let mut damaged = fs::read(&file).unwrap();
+        damaged[10_000] ^= 1;
+        fs::write(&file, damaged).unwrap();
+        setup.refuses(&["undo", "prefix=a/", "--from", &file], "is damaged");
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_undo_has_the_permissions_of_its_user() {
+    within(async {
+        let setup = Setup::new().await;
+        for key in ["a/mine/1", "a/theirs/1"] {
+            setup.put(key, "old").await;
+        }
+        setup.delete_prefix("a/").await;
+        for command in [
+            "user add root:secret",
+            "user grant-role root root",
+            "user add ann:secret",
+            "role add team",
+            "role grant-permission team read a/ --prefix",
+            "role grant-permission team readwrite a/mine/ --prefix",
+            "user grant-role ann team",
+            "auth enable",
+        ] {
+            setup.control(&command.split(' ').collect::<Vec<_>>());
+        }
+        setup.refuses(&["undo", "prefix=a/", "--yes"], "give --user");
+        setup.refuses(&["log", "prefix=b/", "--user=ann:secret"], "permission denied");
+        setup.refuses(
+            &["undo", "prefix=a/", "--yes", "--user=ann:secret"],
+            "a/theirs/1: etcdserver: permission denied",
+        );
+        let log = setup.run(&["log", "prefix=a/", "--user=ann:secret"]);
+        assert!(log.lines().count() == 5 && log.ends_with("a/mine/1\n"), "{log}");
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_example_works() {
+    within(async {
+        let setup = Setup::new().await;
+        let path = format!(
+            "{}:{}",
+            metastorectl().parent().unwrap().display(),
+            std::env::var("PATH").unwrap()
+        );
+        let mut example = Command::new("timeout");
+        example
+            .arg("150")
+            .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/undo.sh"))
+            .current_dir(&setup.folder);
+        example
+            .env("PATH", path)
+            .env("XDG_STATE_HOME", setup.folder.path())
+            .env("ETCDCTL_ENDPOINTS", setup.member.endpoint());
+        assert_has(
+            &outcome(&mut example).unwrap(),
+            "example/colour\nblue\nexample/other\n1\nexample/size\n42\n",
+        );
+    })
+    .await;
+}
