@@ -98,7 +98,7 @@ impl Reader {
     }
 
     /// Returns keys with this prefix that contain all `words`, which are in lower case. `after`: the last key that the
-    /// caller has already.
+    /// caller has already. The search ends with a partial result as soon as `is_cancelled` returns true.
     ///
     /// # Errors
     /// As [`Reader::range`].
@@ -108,6 +108,7 @@ impl Reader {
         words: &[Vec<u8>],
         after: &[u8],
         limit: usize,
+        is_cancelled: &dyn Fn() -> bool,
     ) -> Result<Names, ReadError> {
         let mut range = range_of(prefix);
         if words.is_empty() && !after.is_empty() {
@@ -120,6 +121,9 @@ impl Reader {
             Direction::Forward,
             RowParts::Metadata,
             &mut |key, row| {
+                if is_cancelled() {
+                    return ControlFlow::Break(());
+                }
                 if row.tombstone || !contains_all(key, words) {
                     return ControlFlow::Continue(());
                 }

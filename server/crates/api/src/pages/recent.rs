@@ -10,7 +10,7 @@ use metastore_proto::error_text::EtcdError;
 use metastore_revision_model::{key_text, prefix_end};
 use metastore_store::{Folder, Names};
 use serde_json::{Value, json};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, oneshot};
 use tonic::Code;
 
 use crate::admission::credentials;
@@ -101,9 +101,11 @@ async fn browse<B>(member: &Member, request: &Request<B>) -> Result<Value, Reque
     let place = BROWSING.acquire().await.map_err(|_| EtcdError::Stopped)?;
     let reader = member.keyspace.reader();
     let wants_folders = request.uri().path() == FOLDERS_PATH;
+    // The web UI cancels its search with each letter that the user types. That drops this future, and so the receiver.
+    let (client, _receiver) = oneshot::channel::<()>();
     // It may visit many keys.
     let work = tokio::task::spawn_blocking(move || {
-        // Also when the client is gone: the work goes on.
+        // The work may last longer than the request.
         let _place = place;
         if wants_folders {
             return reader.folders(&prefix, FOLDERS_MAX).map(show_folders);
@@ -111,7 +113,7 @@ async fn browse<B>(member: &Member, request: &Request<B>) -> Result<Value, Reque
         let words = words.split(u8::is_ascii_whitespace);
         let words = words.filter(|word| !word.is_empty()).map(<[u8]>::to_vec);
         let words: Vec<_> = words.collect();
-        let names = reader.names(&prefix, &words, &after, NAMES_MAX);
+        let names = reader.names(&prefix, &words, &after, NAMES_MAX, &|| client.is_closed());
         names.map(show_names)
     });
     let found = work.await.map_err(|_| EtcdError::Stopped)??;

@@ -113,7 +113,7 @@ impl Store {
                 let wanted = word(2).split(|byte| *byte == b'+');
                 let wanted: Vec<_> =
                     wanted.filter(|word| !word.is_empty()).map(<[u8]>::to_vec).collect();
-                let found = self.reader.names(word(1), &wanted, word(3), 2);
+                let found = self.reader.names(word(1), &wanted, word(3), 2, &|| false);
                 let found = found.expect("the engine works");
                 let names = found.names.iter();
                 let names = names.map(|name| format!("{}={} ", text(&name.key), name.bytes));
