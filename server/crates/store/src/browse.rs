@@ -15,8 +15,10 @@ use crate::reader::{ReadError, Reader};
 const DELIMITER: u8 = b'/';
 /// Values that are read to estimate the size of a folder.
 const SAMPLES_MAX: usize = 1024;
-/// Places in a folder from which values are read.
-const PLACES_MAX: usize = 64;
+/// Values that are read for all folders of a response. Many folders get smaller samples.
+const ALL_SAMPLES_MAX: usize = 32 * SAMPLES_MAX;
+/// Values that are read from one place in a folder, at least.
+const SAMPLES_PER_PLACE: usize = 16;
 /// Values that are read at once: each may have 1.5 MiB.
 const VALUES_AT_ONCE: usize = 32;
 /// Bytes of values after which the estimate is good enough.
@@ -85,16 +87,18 @@ impl Reader {
     /// # Errors
     /// As [`Reader::range`].
     pub fn folders(&self, prefix: &[u8], limit: usize) -> Result<Vec<Folder>, ReadError> {
-        let mut folders = Vec::new();
+        let mut prefixes = Vec::new();
         let mut range = range_of(prefix);
-        while folders.len() < limit {
+        while prefixes.len() < limit {
             let Some(found) = self.next_folder(&range, prefix.len())? else {
                 break;
             };
             range.start = prefix_end(&found);
-            folders.push(self.folder(found)?);
+            prefixes.push(found);
         }
-        Ok(folders)
+        let samples = ALL_SAMPLES_MAX / prefixes.len().max(1);
+        let samples = samples.clamp(SAMPLES_PER_PLACE, SAMPLES_MAX);
+        prefixes.into_iter().map(|prefix| self.folder(prefix, samples)).collect()
     }
 
     /// Returns keys with this prefix that contain all `words`, which are in lower case. `after`: the last key that the
@@ -189,19 +193,19 @@ impl Reader {
         Ok(found)
     }
 
-    fn folder(&self, prefix: Bytes) -> Result<Folder, ReadError> {
+    fn folder(&self, prefix: Bytes, samples: usize) -> Result<Folder, ReadError> {
         let keys = self.count_below(&prefix)?;
-        let places = self.places_in(&range_of(&prefix), keys);
+        let places = self.places_in(&range_of(&prefix), keys, samples);
         let mut folder = Folder { prefix, keys, bytes: 0, is_estimate: false, has_folders: false };
         let (mut read_keys, mut read_bytes) = (0_u32, 0);
         for place in &places {
             let mut request = RangeRequest {
                 key: place.clone(),
                 range_end: prefix_end(&folder.prefix),
-                limit: VALUES_AT_ONCE.min(SAMPLES_MAX / places.len()) as i64,
+                limit: VALUES_AT_ONCE.min(samples / places.len()) as i64,
                 ..RangeRequest::default()
             };
-            for _ in 0..(SAMPLES_MAX / places.len()).div_ceil(VALUES_AT_ONCE) {
+            for _ in 0..(samples / places.len()).div_ceil(VALUES_AT_ONCE) {
                 let sample = self.range(&request)?;
                 for pair in &sample.kvs {
                     let fields = encoding::fields(pair).map_err(EngineError::from)?;
@@ -217,7 +221,8 @@ impl Reader {
         }
         let average = read_bytes as f64 / f64::from(read_keys.max(1));
         folder.bytes = (average * keys as f64).round() as u64;
-        folder.is_estimate = i64::from(read_keys) < keys;
+        // Samples from several places may overlap.
+        folder.is_estimate = places.len() > 1 || i64::from(read_keys) < keys;
         if folder.is_estimate && !folder.has_folders && keys <= NAMES_MAX {
             let first = self.next_folder(&range_of(&folder.prefix), folder.prefix.len())?;
             folder.has_folders = first.is_some();
@@ -236,12 +241,12 @@ impl Reader {
     }
 
     /// Keys from which to read values: the first one if that reaches all keys, else places at equal distances.
-    fn places_in(&self, range: &KeyRange, keys: i64) -> Vec<Bytes> {
+    fn places_in(&self, range: &KeyRange, keys: i64, samples: usize) -> Vec<Bytes> {
         let mut places = vec![range.start.clone()];
-        if keys > SAMPLES_MAX as i64 {
+        if keys > samples as i64 {
             places.extend(self.block_starts(range));
         }
-        let step = places.len().div_ceil(PLACES_MAX);
+        let step = places.len().div_ceil(samples / SAMPLES_PER_PLACE);
         places.into_iter().step_by(step).collect()
     }
 }
