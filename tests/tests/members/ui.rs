@@ -40,6 +40,8 @@ struct Look {
     is_light: bool,
     /// As wide as a phone.
     is_narrow: bool,
+    /// Two pixels for each point, for pictures.
+    is_sharp: bool,
 }
 
 impl Page {
@@ -64,6 +66,9 @@ impl Page {
         ];
         if !look.is_light {
             arguments.push("--force-dark-mode");
+        }
+        if look.is_sharp {
+            arguments.extend(["--force-device-scale-factor=2", "--hide-scrollbars"]);
         }
         let mut options = json!({
             "args": arguments,
@@ -1117,7 +1122,7 @@ async fn a_checker_finds_no_fault_of_accessibility() {
         member.client().put("/config/colour", "red").await.unwrap();
         member.client().put("/config/colour", "blue").await.unwrap();
         for (is_light, is_narrow) in [(false, false), (false, true), (true, false), (true, true)] {
-            let look = Look { is_light, is_narrow };
+            let look = Look { is_light, is_narrow, ..Look::default() };
             let page = Page::open_as(&member.endpoint(), look).await;
             for view in VIEWS {
                 page.go(&format!("#/{view}")).await;
@@ -1193,7 +1198,7 @@ async fn it_is_small_and_quick_and_asks_only_for_what_it_shows() {
 }
 
 /// Takes the pictures of the guide from a member that serves a control plane of Kubernetes. `METASTORE_PICTURES_OF` has
-/// its address. For plots of 15 minutes it has to run so long.
+/// its address. For plots of 15 minutes it has to run so long. The system's fonts should be Inter and JetBrains Mono.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs programs of others"]
 async fn the_guide_has_pictures_of_a_control_plane() {
@@ -1202,14 +1207,19 @@ async fn the_guide_has_pictures_of_a_control_plane() {
         return;
     };
     within(TEST_LIMIT, async {
-        let page = Page::open(&address).await;
+        let page = Page::open_as(&address, Look { is_sharp: true, ..Look::default() }).await;
         page.shows("All is well.").await;
         page.picture("overview").await;
         page.press("gw").await;
         // The last change of a Pod that kept its name.
         let pod = Locator::Css("tr.changed a[href*='/registry/pods/']");
         page.click_on(pod).await;
-        page.shows("→").await;
+        page.returns("return Boolean(document.querySelector('.history .added'))", json!(true))
+            .await;
+        page.returns("return Boolean(document.querySelector('[aria-selected=true]'))", json!(true))
+            .await;
+        // The pointer would mark a row.
+        page.click("History").await;
         page.picture("key").await;
         page.close().await;
     })
