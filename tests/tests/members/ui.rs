@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use fantoccini::actions::{InputSource, KeyAction, KeyActions};
 use fantoccini::key::Key;
 use fantoccini::{Client, ClientBuilder, Locator};
 use hyper_util::client::legacy::connect::HttpConnector;
@@ -149,6 +150,14 @@ impl Page {
     async fn press(&self, keys: &str) {
         let body = self.client.find(Locator::Css("main")).await.unwrap();
         body.send_keys(keys).await.unwrap();
+    }
+
+    /// Presses a key where the focus is.
+    async fn press_key(&self, key: Key) {
+        let value = char::from(key);
+        let keyboard = KeyActions::new("keyboard".to_owned());
+        let keyboard = keyboard.then(KeyAction::Down { value }).then(KeyAction::Up { value });
+        self.client.perform_actions(keyboard).await.unwrap();
     }
 
     /// Runs a script, and returns its result.
@@ -715,9 +724,22 @@ async fn objects_of_kubernetes_are_yaml_and_secrets_stay_hidden() {
         page.shows("colour: green").await;
         page.click("History").await;
         page.shows("data.colour: blue → green").await;
-        page.click("Value").await;
+        page.click_on(Locator::Css("li:last-child summary")).await;
+        page.click("Restore this version").await;
+        page.shows("The API server is not asked, and does not check it.").await;
+        page.answer(&[]).await;
+        page.shows("version 3").await;
+        page.shows("data:\n  colour: blue").await;
         page.click("Edit").await;
         page.shows("kubectl edit configmap settings").await;
+
+        let managed = r#"{"kind":"Parcel","metadata":{"name":"one","managedFields":[{"manager":"kubectl"}]}}"#;
+        client.put("parcel", managed).await.unwrap();
+        page.go("#/keys?key=parcel").await;
+        page.shows("name: one").await;
+        assert!(!page.text().await.contains("managedFields"));
+        page.go("#/keys?key=parcel&as=Full%20YAML").await;
+        page.shows("managedFields").await;
 
         page.go("#/keys?key=/registry/secrets/shop/login").await;
         page.shows("colour: •••• 7 bytes").await;
@@ -890,6 +912,109 @@ async fn the_tree_marks_sizes_that_are_estimates() {
             "return [...document.querySelectorAll('.share')].map(({textContent}) => textContent)";
         page.returns(sizes, json!(["10 MiB", "≈ 1.1 KiB"])).await;
         page.returns("return document.getElementById('many/').ariaExpanded", json!("false")).await;
+        page.close().await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs programs of others"]
+async fn escape_closes_a_dialog_unless_it_has_a_typed_value() {
+    if !has_browser() {
+        return;
+    }
+    within(TEST_LIMIT, async {
+        let member = member(&[]).await;
+        member.client().put("key", "a").await.unwrap();
+        let page = Page::open(&member.endpoint()).await;
+        let is_open = "return Boolean(document.querySelector('dialog[open]'))";
+        page.go("#/keys?key=key").await;
+        for button in ["Delete", "New key"] {
+            page.click(button).await;
+            page.returns(is_open, json!(true)).await;
+            page.press_key(Key::Escape).await;
+            page.returns(is_open, json!(false)).await;
+            page.returns("return document.activeElement.textContent", json!(button)).await;
+        }
+        assert!(member.client().get("key").await.unwrap().0.is_some());
+
+        page.click("New key").await;
+        page.write("dialog [name=value]", "typed").await;
+        // A browser lets a page refuse only the first request to close a dialog.
+        for _ in 0..3 {
+            page.press_key(Key::Escape).await;
+            assert_eq!(page.run(is_open).await, json!(true));
+        }
+        page.answer(&[("key", "new")]).await;
+        page.shows("typed").await;
+        page.close().await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs programs of others"]
+async fn arrow_keys_choose_a_member_and_a_moment_in_the_plots() {
+    if !has_browser() {
+        return;
+    }
+    within(TEST_LIMIT, async {
+        let cluster = Cluster::start(Program::MetaStore, 3).await;
+        cluster.members[0].client().put("key", "a").await.unwrap();
+        let page = Page::open(&cluster.members[0].endpoint()).await;
+        page.shows("All 3 members answer.").await;
+        page.run("document.querySelector('.plots').focus()").await;
+        // The member that the table emphasises, and the place of the figure that the first plot emphasises.
+        let chosen = "return [document.querySelector('tr.focus strong').textContent,
+            [...document.querySelector('.each').children].findIndex(({className}) => className)]";
+        page.press_key(Key::Up).await;
+        for (key, member) in
+            [(Key::Up, 0), (Key::Down, 1), (Key::Down, 2), (Key::Down, 2), (Key::Up, 1)]
+        {
+            page.press_key(key).await;
+            page.returns(chosen, json!([format!("m{member}"), member])).await;
+        }
+        page.press_key(Key::Left).await;
+        page.returns("return document.querySelectorAll('line.now').length", json!(5)).await;
+        page.press_key(Key::Escape).await;
+        page.shows("Last minute").await;
+        page.close().await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs programs of others"]
+async fn folders_and_keys_are_chosen_by_the_keyboard() {
+    if !has_browser() {
+        return;
+    }
+    within(TEST_LIMIT, async {
+        let member = member(&[]).await;
+        for key in ["a/key", "b/inner/first", "b/inner/second"] {
+            member.client().put(key, format!("value of {key}")).await.unwrap();
+        }
+        let page = Page::open(&member.endpoint()).await;
+        page.shows("All is well.").await;
+        page.press("gk").await;
+        page.returns("return document.querySelectorAll('[role=treeitem]').length", json!(2)).await;
+        let focused = "return document.activeElement.id";
+        // The heads of three columns come first.
+        for key in [Key::Tab, Key::Tab, Key::Tab, Key::Tab, Key::Down, Key::Right] {
+            page.press_key(key).await;
+        }
+        page.returns("return document.getElementById('b/').ariaExpanded", json!("true")).await;
+        page.press_key(Key::Down).await;
+        page.returns(focused, json!("b/inner/")).await;
+        page.press_key(Key::Enter).await;
+        page.shows("2 keys").await;
+        page.press_key(Key::Tab).await;
+        page.press_key(Key::Down).await;
+        page.returns(focused, json!("b/inner/first")).await;
+        page.press_key(Key::End).await;
+        page.press_key(Key::Enter).await;
+        page.returns("return document.querySelector('article h1')?.textContent", json!("second"))
+            .await;
         page.close().await;
     })
     .await;

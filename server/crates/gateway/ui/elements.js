@@ -110,6 +110,7 @@ export async function attempt(form, work) {
 export function ask(title, text, action, fields, isDangerous, work) {
   const closed = new AbortController();
   const answer = () => Object.fromEntries(new FormData(form));
+  const keepText = (event) => { if (form.querySelector("textarea")?.value) event.preventDefault(); };
   const submit = async (event) => {
     if (!work) return;
     event.preventDefault();
@@ -119,7 +120,9 @@ export function ask(title, text, action, fields, isDangerous, work) {
     // Enter in a field presses the first button that submits.
     h("footer", h("div.soft", { role: "status" }), action !== "Close" && h("button", { type: "button", onclick: () => dialog.close() }, "Cancel"), h(isDangerous ? "button.danger" : "button.main", { value: "yes" }, action)));
   // Each has its own element: a login may be needed while another dialog has text that is not saved.
-  const dialog = h("dialog", { "aria-label": title, oncancel: (event) => { if (form.querySelector("textarea")?.value) event.preventDefault(); } }, form);
+  const dialog = h("dialog", { "aria-label": title, oncancel: keepText }, form);
+  // A browser lets `cancel` refuse only the first Esc.
+  document.addEventListener("keydown", (event) => { if (event.key === "Escape" && !dialog.nextElementSibling) keepText(event); }, { signal: closed.signal });
   document.body.append(dialog);
   dialog.showModal();
   return new Promise((resolve) => {
