@@ -919,6 +919,38 @@ async fn the_tree_marks_sizes_that_are_estimates() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs programs of others"]
+async fn the_tree_has_a_row_for_folders_that_it_leaves_out() {
+    if !has_browser() {
+        return;
+    }
+    within(TEST_LIMIT, async {
+        let member = member(&[]).await;
+        let client = member.client();
+        let puts = (0..=1000).map(|number| client.put(format!("/many/{number:04}/key"), "1"));
+        futures::future::try_join_all(puts).await.unwrap();
+        let page = Page::open(&member.endpoint()).await;
+        page.go("#/keys?prefix=/many/").await;
+        let last_rows = "return [...document.querySelectorAll('[role=treeitem]')].slice(-2).map(({id, textContent}) => id || textContent)";
+        page.returns(last_rows, json!(["/many/0999/", "Search for further folders."])).await;
+        page.write("[type=search]", "/many/1").await;
+        page.choose("/many/1000/key").await;
+        page.shows("version 1").await;
+
+        // A key does not wait for the tree.
+        page.click("Overview").await;
+        page.shows("All is well.").await;
+        let hold_folders = "const original = window.fetch;
+            window.fetch = (...request) => (request[0].includes('folders.json') ? new Promise(() => {}) : original(...request));";
+        page.run(hold_folders).await;
+        page.go("#/keys?key=/many/0500/key").await;
+        page.shows("version 1").await;
+        page.close().await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs programs of others"]
 async fn escape_closes_a_dialog_unless_it_has_a_typed_value() {
     if !has_browser() {
         return;

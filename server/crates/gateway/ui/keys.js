@@ -40,8 +40,12 @@ export async function show({ main, parameters: first, signal, status, tell, isRe
   arrows(list);
 
   async function rows(parent, level) {
-    if (!loaded.has(parent)) loaded.set(parent, await store.folders(parent, signal));
-    const folders = loaded.get(parent).toSorted((a, b) => (sort === "id" ? 0 : b[sort] - a[sort]));
+    if (!loaded.has(parent)) loaded.set(parent, store.folders(parent, signal));
+    const all = await loaded.get(parent).catch((error) => {
+      loaded.delete(parent);
+      throw error;
+    });
+    const folders = all.toSorted((a, b) => (sort === "id" ? 0 : b[sort] - a[sort]));
     const largest = Math.max(...folders.map(({ bytes }) => bytes), 1);
     const found = await Promise.all(folders.map(async ({ id, keys, bytes, isEstimate, hasFolders }) => {
       const isOpen = hasFolders && opened.has(id);
@@ -195,7 +199,9 @@ export async function show({ main, parameters: first, signal, status, tell, isRe
       for (let end = folder.indexOf("/", 1); end > 0; end = folder.indexOf("/", end + 1)) opened.add(folder.slice(0, end + 1));
       search.defaultValue = folder;
       search.value = folder;
-      await Promise.all([drawTree(), drawNames()]);
+      // Many folders take long, and the key does not need them.
+      drawTree().catch(tell);
+      await drawNames();
       view.signal.throwIfAborted();
     }
     for (const one of list.querySelectorAll("a")) one.ariaCurrent = String(one.id === key);
