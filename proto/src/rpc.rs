@@ -109,6 +109,8 @@ rpcs! {
     FOLLOW_STATUS Unary "/metastore.v1.Follow/FollowStatus" REPEATABLE [];
     TAKE_OVER Unary "/metastore.v1.Follow/TakeOver" ONCE [];
     GIVE_BACK Unary "/metastore.v1.Follow/GiveBack" ONCE [];
+    KEEPER_LOOKUPS ServerStream "/metastore.v1.Keeper/Lookups" REPEATABLE [];
+    KEEPER_REPORT Unary "/metastore.v1.Keeper/Report" REPEATABLE [];
     AUTH_ENABLE Unary "/etcdserverpb.Auth/AuthEnable" ONCE ["/v3/auth/enable"];
     AUTH_DISABLE Unary "/etcdserverpb.Auth/AuthDisable" ONCE ["/v3/auth/disable"];
     AUTH_STATUS Unary "/etcdserverpb.Auth/AuthStatus" REPEATABLE ["/v3/auth/status"];

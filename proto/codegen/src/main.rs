@@ -14,6 +14,7 @@ const PROTO_FILES: &[&str] = &[
     "internal/command.proto",
     "internal/peer.proto",
     "metastore/follow.proto",
+    "metastore/keeper.proto",
 ];
 
 fn proto_root() -> PathBuf {

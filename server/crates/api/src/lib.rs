@@ -19,6 +19,7 @@ mod follow;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod health;
+mod keeper;
 mod key_value;
 mod lease;
 mod lock;

@@ -12,7 +12,8 @@ use metastore_grpc::{RequestBody, ResponseBody, Rpc, call, rpc};
 
 use crate::admission::{AllowedClients, Call, allowed, refused, serve_stream};
 use crate::{
-    Services, auth, cluster, election, follow, health, key_value, lease, lock, maintenance, watch,
+    Services, auth, cluster, election, follow, health, keeper, key_value, lease, lock, maintenance,
+    watch,
 };
 
 type Answer = BoxFuture<'static, Response<ResponseBody>>;
@@ -85,6 +86,8 @@ methods! {
     unary FOLLOW_STATUS refused, Admins => follow::status;
     unary TAKE_OVER refused, Admins => follow::take_over;
     unary GIVE_BACK refused, Admins => follow::give_back;
+    stream KEEPER_LOOKUPS allowed, Admins => keeper::lookups;
+    unary KEEPER_REPORT allowed, Admins => keeper::report;
     unary AUTH_ENABLE refused, All => auth::enable;
     unary AUTH_DISABLE refused, All => auth::disable;
     unary AUTH_STATUS refused, All => auth::status;

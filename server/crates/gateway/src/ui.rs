@@ -36,7 +36,7 @@ static FILES: LazyLock<Vec<File>> = LazyLock::new(|| {
     files! {
         "index.html" "style.css" "main.js" "elements.js" "api.js" "bytes.js" "recent.js" "overview.js" "plot.js"
         "keys.js" "key.js" "store.js" "value.js" "kubernetes.js" "kubernetes.txt" "watch.js" "leases.js" "users.js"
-        "maintenance.js"
+        "maintenance.js" "kept.js"
     }
 });
 

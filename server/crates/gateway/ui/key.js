@@ -1,7 +1,7 @@
 // One key: its value, what it was before, and changes that never overwrite those of other clients.
 
 import { asText, encode, isSame, typed } from "./bytes.js";
-import { ask, attempt, copy, count, facts, folderOf, h, link, number, size, time } from "./elements.js";
+import { ask, attempt, copy, count, date, facts, folderOf, h, link, number, size, time } from "./elements.js";
 import { timeOf } from "./recent.js";
 import * as store from "./store.js";
 import { compare, forms, isObject, parse, prepare, summary } from "./value.js";
@@ -15,7 +15,9 @@ const KINDS = { "+": ".added", "-": ".removed", " ": "" };
 const open = (parameters) => { location.hash = link(parameters); };
 // Tells the lists that a key came or went.
 const refresh = () => document.dispatchEvent(new Event("refresh"));
-const at = (revision) => timeOf(Number(revision)) && time(timeOf(Number(revision)), false);
+const at = (revision, kept) => (kept ? `${date(kept)} ${time(kept, false)}` : timeOf(Number(revision)) && time(timeOf(Number(revision)), false));
+// Calls a function of kept.js, if there is a keeper. Its faults do not hide what the cluster has.
+const fromKept = ({ status, signal, tell }, name, ...rest) => status.history && import("./kept.js").then((kept) => kept[name](...rest, signal)).catch(tell);
 const leaseText = ({ lease }) => (lease === "0" ? "no lease" : `lease ${BigInt(lease).toString(16)}`);
 
 // Replaces what a view shows. The focus stays on the value, or on the control with the same text.
@@ -56,12 +58,14 @@ async function draw(view, key, before) {
   const { main, parameters, signal, tell, isReadOnly } = view;
   const found = await store.read(key, 0, signal);
   if (!found) {
-    const last = await store.readDeleted(key, signal);
+    const last = await store.readDeleted(key, signal) || await fromKept(view, "deleted", key);
+    const canUndo = last && view.status.history;
     const versions = last && await history(view, key, last, before !== undefined);
     signal.throwIfAborted();
-    replace(main, [h("h1", last ? "This key is deleted." : "There is no such key."), h("p.key", key), last && facts([`deleted at revision ${number(last.deleted)}`, at(last.deleted)]),
-      !isReadOnly && h("div.tools", h("button.main", { onclick: () => create(key).catch(tell) }, "Create it")), versions]);
-    await store.changed(key, { signal, tell, isOne: true, next: BigInt(last ? last.deleted + 1 : 0) });
+    replace(main, [h("h1", last ? "This key is deleted." : "There is no such key."), h("p.key", key), last && facts([`deleted at revision ${number(last.deleted)}`, at(last.deleted, last.deletedTime)]),
+      !isReadOnly && h("div.tools", canUndo && h("button.main", { onclick: async () => await fromKept(view, "undo", key) && refresh() }, "Undo"),
+        h(canUndo ? "button" : "button.main", { onclick: () => create(key).catch(tell) }, "Create it")), versions]);
+    await store.changed(key, { signal, tell, isOne: true, next: BigInt(last && !last.plan ? last.deleted + 1 : 0) });
     showKey(view, key, "");
     return;
   }
@@ -108,7 +112,8 @@ function difference(before, after) {
 }
 
 // The versions up to the last one, which may be deleted. `isShown`: versions that are open stay open.
-async function history({ main, signal, tell, isReadOnly }, key, found, isShown) {
+async function history(view, key, found, isShown) {
+  const { main, signal, tell, isReadOnly } = view;
   const versions = [found];
   let isCompacted = false;
   while (versions.length <= VERSIONS_MAX && versions.at(-1).version > 1 && !isCompacted) {
@@ -118,6 +123,7 @@ async function history({ main, signal, tell, isReadOnly }, key, found, isShown) 
     if (before) versions.push(before);
     else isCompacted = true;
   }
+  if (isCompacted) versions.push(...await fromKept(view, "before", key, versions.at(-1).revision) ?? []);
   await prepare(...versions.map(({ bytes }) => bytes));
   const current = found.deleted ? store.MISSING : found;
   const restore = async (version) => {
@@ -133,7 +139,7 @@ async function history({ main, signal, tell, isReadOnly }, key, found, isShown) 
     const before = versions[index + 1];
     const title = before ? summary(before.bytes, version.bytes) : version.version === 1 ? "created" : "what was before is compacted";
     const content = h("div");
-    const details = h("details", { open: isOpen(version.revision), "data-revision": version.revision }, h("summary", number(version.revision), h("span.soft", at(version.revision)), h("span.name", title)), content);
+    const details = h("details", { open: isOpen(version.revision), "data-revision": version.revision }, h("summary", number(version.revision), h("span.soft", at(version.revision, version.time)), h("span.name", title)), content);
     // A difference is made when it is looked at.
     const fill = () => {
       if (!details.open || content.childElementCount) return;

@@ -186,7 +186,7 @@ export async function show({ main, parameters: first, signal, status, tell, isRe
     chosen.abort();
     chosen = new AbortController();
     showAgain = null;
-    const view = { main: value, parameters, signal: AbortSignal.any([signal, chosen.signal]), tell, isReadOnly };
+    const view = { main: value, parameters, signal: AbortSignal.any([signal, chosen.signal]), status, tell, isReadOnly };
     const key = parameters.get("key");
     // The next key may take long, and the buttons of the last one must not stand under its address.
     if (key !== shownKey) value.replaceChildren();

@@ -34,6 +34,7 @@ const RULES = [
   ({ fullDisks }) => fullDisks.length > 0 && ["warn", `The disk of ${names(fullDisks)} is nearly full: ${size(Math.min(...fullDisks.map(({ free }) => free)))} are free.`,
     "When nothing is free, the member ends.", [["Delete files of other programs there, or enlarge the disk."]]],
   ({ alarms, used, quota }) => !alarms.length && quota && used > quota * 0.9 && ["warn", `The store is ${Math.floor((used / quota) * 100)} % full.`, "When it is full, writes are refused.", [["Delete old versions of keys.", work("compact", "Compact the history")]]],
+  ({ history }) => history?.lag_seconds > 60 && ["warn", `The history is ${duration(history.lag_seconds)} behind.`, "Clients notice nothing, but a compaction may make a hole in it.", [[history.error || "Read the keeper's log."]]],
   ...[
     [({ lastingSync }) => lastingSync > 0.128, "The disk is slow", "Writes wait for it.", "Look for other programs that use this disk."],
     [({ lastingSlow }) => lastingSlow > 0.5, "Requests are slow", "Clients may time out.", "Look for large reads and for a busy processor."],
@@ -138,7 +139,7 @@ export async function show({ main, signal, status, isReadOnly }) {
     // Only when it differs: screen readers read it aloud.
     if (top.textContent !== next.textContent) top.replaceChildren(...next.childNodes);
     patch(events, status.events.slice(0, EVENTS_SHOWN).map((event) => h("li", h("time", moment(event.at)), h(`span.${event.level}`, event.text))));
-    end.replaceChildren(facts([count(status.keys, "key"), `revision ${number(status.revision)}`, `term ${status.term}`, `MetaStore ${status.version}`, `etcd API ${status.etcd_version}`, `cluster ${status.cluster}`]));
+    end.replaceChildren(facts([count(status.keys, "key"), `revision ${number(status.revision)}`, status.history && `history ${duration(Math.ceil(status.history.lag_seconds))} behind`, `term ${status.term}`, `MetaStore ${status.version}`, `etcd API ${status.etcd_version}`, `cluster ${status.cluster}`]));
     draw();
   }
   main.append(top, members, span, grid, end);

@@ -24,7 +24,7 @@ export async function names(prefix, words, after, signal) {
   return { count, items: items.map(({ key, bytes }) => ({ key: named(key), bytes })) };
 }
 
-const toVersion = (kv) => kv && {
+export const toVersion = (kv) => kv && {
   bytes: fromBase64(kv.value), revision: BigInt(kv.mod_revision), version: Number(kv.version), lease: kv.lease ?? "0",
 };
 

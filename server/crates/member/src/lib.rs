@@ -15,6 +15,7 @@ pub mod cluster;
 pub mod corruption;
 mod defragment;
 mod disk;
+mod keepers;
 mod log_observer;
 pub mod metrics;
 pub mod peers;
@@ -96,6 +97,8 @@ pub struct Member {
     defragmenting: tokio::sync::Mutex<()>,
     started: Instant,
     recent: recent::Recent,
+    /// The keepers of the history that are connected.
+    pub keepers: keepers::Keepers,
 }
 
 /// Refuses commands and requests about a keyspace that this version does not host. It would otherwise change or
@@ -123,6 +126,7 @@ impl Member {
             defragmenting: tokio::sync::Mutex::default(),
             started: Instant::now(),
             recent: recent::Recent::default(),
+            keepers: keepers::Keepers::default(),
         }
     }
 

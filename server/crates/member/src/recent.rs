@@ -127,6 +127,7 @@ impl Member {
                 .collect::<Vec<_>>(),
             "follows": keyspace.follows(),
             "standstill": standstill.map(|standstill| standstill.to_string()),
+            "history": self.keepers.recent(),
             "members": members,
         }))
     }

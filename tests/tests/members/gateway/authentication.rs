@@ -210,6 +210,7 @@ async fn tokens_count_in_the_plain_http_api() {
             ("GET", lease, [401, 401, 200, 200, 200]),
             ("GET", "/deletion.json?key=r1", [401, 401, 403, 200, 200]),
             ("GET", "/deletion.json?key=secret", [401, 401, 403, 403, 200]),
+            ("GET", "/history.json?key=secret", [401, 401, 403, 403, 503]),
             ("GET", "/openapi.json", [200, 200, 200, 200, 200]),
         ];
         let mut wrong = String::new();

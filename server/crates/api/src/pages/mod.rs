@@ -1,7 +1,7 @@
 //! Pages of plain HTTP about a member.
 //!
 //! `health` handles `/health`, `/livez` and `/readyz`, `metrics` `/metrics`, and `debug` `/debug/vars` and
-//! `/debug/pprof/`. `recent` handles `/recent.json`, `/folders.json`, `/names.json` and `/deletion.json`. `/version` and, among
+//! `/debug/pprof/`. `recent` handles `/recent.json` and the other data of the web UI. `/version` and, among
 //! members, `/members` and `/downgrade/enabled` are here.
 
 mod debug;

@@ -1,7 +1,10 @@
-//! `/recent.json`, `/folders.json`, `/names.json` and `/deletion.json`: what the web UI shows and no RPC of etcd returns.
+//! `/recent.json`, `/folders.json`, `/names.json`, `/deletion.json` and `/history.json`: what the web UI shows and no RPC of etcd
+//! returns.
 
 use std::sync::Arc;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use http::{Method, Request, StatusCode, header};
 use metastore_grpc::http_answer::{Answer, method_not_allowed, text};
 use metastore_member::Member;
@@ -19,6 +22,7 @@ const RECENT_PATH: &str = "/recent.json";
 const FOLDERS_PATH: &str = "/folders.json";
 const NAMES_PATH: &str = "/names.json";
 const DELETION_PATH: &str = "/deletion.json";
+const HISTORY_PATH: &str = "/history.json";
 /// Most folders in a response.
 const FOLDERS_MAX: usize = 1000;
 /// Most names in a response.
@@ -29,7 +33,7 @@ static BROWSING: Semaphore = Semaphore::const_new(2);
 /// Handles a request for one of these; nothing for another path.
 pub(super) async fn answer<B>(member: &Arc<Member>, request: &Request<B>) -> Option<Answer> {
     let path = request.uri().path();
-    if ![RECENT_PATH, FOLDERS_PATH, NAMES_PATH, DELETION_PATH].contains(&path) {
+    if ![RECENT_PATH, FOLDERS_PATH, NAMES_PATH, DELETION_PATH, HISTORY_PATH].contains(&path) {
         return None;
     }
     if request.method() != Method::GET {
@@ -38,6 +42,7 @@ pub(super) async fn answer<B>(member: &Arc<Member>, request: &Request<B>) -> Opt
     let result = match path {
         RECENT_PATH => recent(member, request).await,
         DELETION_PATH => deletion(member, request).await,
+        HISTORY_PATH => history(member, request).await,
         _ => browse(member, request).await,
     };
     let (status, body) = match result {
@@ -83,6 +88,38 @@ async fn deletion<B>(member: &Member, request: &Request<B>) -> Result<Value, Req
     let revision = member.keyspace.reader().deletion(&key)?;
     member.keyspace.check_unchanged(identity.as_ref())?;
     Ok(json!({ "revision": revision }))
+}
+
+/// Returns what a keeper of the history has of a key, if the client may read that key.
+async fn history<B>(member: &Member, request: &Request<B>) -> Result<Value, RequestError> {
+    let credentials = credentials(request.headers(), request.extensions());
+    let key = parameter(request, "key");
+    let identity = member
+        .keyspace
+        .authorize(&credentials, |state, identity| state.check_range(identity, &key, b""))
+        .await?;
+    let before = String::from_utf8_lossy(&parameter(request, "before")).parse().unwrap_or(0);
+    let found =
+        member.keepers.look_up(key.into(), before).await.map_err(RequestError::Unavailable)?;
+    member.keyspace.check_unchanged(identity.as_ref())?;
+    let known = |number: i64| (number > 0).then_some(number);
+    let versions = found.versions.iter().filter_map(|version| {
+        let pair = version.pair.as_ref()?.decode().ok()?;
+        Some(json!({
+            "value": STANDARD.encode(&pair.value),
+            "mod_revision": pair.mod_revision,
+            "version": pair.version,
+            "lease": pair.lease.to_string(),
+            "time_ms": known(version.time_ms),
+        }))
+    });
+    Ok(json!({
+        "versions": versions.collect::<Vec<_>>(),
+        "deleted_revision": known(found.deleted_revision),
+        "deleted_ms": known(found.deleted_ms),
+        "plan": found.plan,
+        "can_undo": found.can_undo,
+    }))
 }
 
 /// Returns folders or names below a prefix, if the client may read all of them.
@@ -149,6 +186,7 @@ fn problem(error: RequestError) -> (StatusCode, Value) {
     let code = match status.code() {
         Code::PermissionDenied => StatusCode::FORBIDDEN,
         Code::Unauthenticated | Code::InvalidArgument => StatusCode::UNAUTHORIZED,
+        Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
         _ => StatusCode::INTERNAL_SERVER_ERROR,
     };
     (code, json!({ "message": status.message() }))

@@ -1,0 +1,26 @@
+// The history that `metastore-history keep` has of a key, beyond the compaction.
+
+import { read } from "./api.js";
+import { parse, toPercent } from "./bytes.js";
+import { ask, h } from "./elements.js";
+import * as store from "./store.js";
+
+const lookUp = (key, before, signal) => read(`history.json?key=${toPercent(parse(key))}&before=${before}`, signal);
+const toVersion = (version) => ({ ...store.toVersion(version), time: version.time_ms });
+
+// The versions before the one of this revision, the newest first.
+export const before = async (key, revision, signal) => (await lookUp(key, revision, signal)).versions.map(toVersion);
+
+// The last version before the deletion of a key, as store.readDeleted has it, with the plan of an undo.
+export async function deleted(key, signal) {
+  const { versions, deleted_revision: revision, deleted_ms: time, plan, can_undo: canUndo } = await lookUp(key, 0, signal);
+  return versions[0] && { ...toVersion(versions[0]), deleted: revision, deletedTime: time, plan, canUndo };
+}
+
+// Shows the plan, and writes the key if it is still missing. Returns whether it did.
+export async function undo(key, signal) {
+  const found = await deleted(key, signal);
+  const plan = h("pre", { tabindex: 0 }, found?.plan ?? "The history has no deletion of this key.");
+  if (!found?.canUndo) return ask("This key cannot come back", "", "Close", plan).then(() => false);
+  return ask("Undo the deletion?", "", "Undo", plan, false, (_, report, closed) => store.change(key, { ...store.MISSING, lease: found.lease }, found.bytes, report, closed));
+}
