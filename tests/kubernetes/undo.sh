@@ -97,14 +97,21 @@ undo_deletions() {
     "$history" undo namespace/shop "$from" --yes --compare-after=10s
     check "long after the deletion"
 
+    start watch "$etcd_bin/etcdctl" watch --prefix /registry/configmaps/shop/
     kubectl delete namespace shop --wait=false
-    # The controller has begun, and has not reached all resources.
-    "$etcd_bin/etcdctl" watch --prefix /registry/configmaps/shop/ | { grep -q -m 1 DELETE && touch "$work/begun"; } &
-    processes+=($!)
-    timeout 60 bash -c "until [ -e '$work/begun' ]; do sleep 0.01; done"
+    # The controller deletes the other objects when the Pods have gone. The undo begins in that pass.
+    shop delete pods --all --grace-period=0 --force --wait=false >/dev/null 2>&1
+    timeout 120 bash -c "until grep -q DELETE '$work/watch.log'; do sleep 0.01; done"
     "$history" undo namespace/shop "$from" --yes --compare-after=10s | tee "$work/middle"
     grep -q 'the deletion still goes on' "$work/middle"
     check "in the middle of the deletion"
+
+    # Pods take their time to end, and until then the controller leaves the other objects alone.
+    kubectl delete namespace shop --wait=false
+    is_ending() { [ -n "$(shop get pods -o jsonpath='{.items[*].metadata.deletionTimestamp}')" ]; }
+    eventually "the Pods are being deleted" is_ending
+    "$history" undo namespace/shop "$from" --yes --compare-after=10s
+    check "while the Pods end"
 
     # The garbage collector would take this Secret with its owner, and only the undo of the namespace brings it back.
     shop delete secret token

@@ -1,5 +1,6 @@
 //! The files of a kept history: their names, and how they are read and written. `docs/formats/history.md` describes them.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail};
@@ -10,6 +11,7 @@ use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode};
 use prost::Message;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 
 use crate::format::{History, Position};
 use crate::text::SECOND_MS;
@@ -35,8 +37,10 @@ pub struct Begin {
 pub struct Seen {
     pub revision: i64,
     pub time_ms: i64,
-    /// A random number of the keeper's process.
+    /// A random number of the keeper's spool.
     pub keeper: u32,
+    /// That keeper counts as gone after this time.
+    pub expires_ms: i64,
 }
 
 /// A file of changes.
@@ -54,22 +58,16 @@ pub struct ChangeFile {
 pub struct SnapshotFile {
     pub revision: i64,
     pub time_ms: i64,
-    pub users_version: String,
+    /// Changes with the cluster's users and the keeper's keys.
+    pub access_version: String,
     pub name: String,
     pub bytes: u64,
 }
 
 /// A file that was fetched, and is damaged or encrypted with another key.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
 pub struct Unreadable(pub String);
-
-impl std::fmt::Display for Unreadable {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for Unreadable {}
 
 /// The place of a kept history.
 #[derive(Clone)]
@@ -85,6 +83,15 @@ impl Bucket {
         format!("{COMPRESSED}{}", if self.key.is_some() { ENCRYPTED } else { "" })
     }
 
+    /// Returns a text that changes with the set of keys, and tells nothing about them.
+    pub fn keys_version(&self) -> String {
+        let lines = self.key.iter().flat_map(|key| key.lines()).map(str::trim);
+        let keys: BTreeSet<_> =
+            lines.filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
+        let digest = Sha256::digest(Vec::from_iter(keys).join("\n"));
+        format!("keys-{:02x}{:02x}{:02x}{:02x}", digest[0], digest[1], digest[2], digest[3])
+    }
+
     pub fn changes_name(&self, timeline: u32, is_joined: bool, first_revision: i64) -> String {
         let folder = if is_joined { "hours" } else { "changes" };
         format!("{timeline:06}/{folder}/{first_revision:019}{}", self.extension())
@@ -95,12 +102,12 @@ impl Bucket {
         timeline: u32,
         revision: i64,
         time_ms: i64,
-        users_version: &str,
+        access_version: &str,
     ) -> anyhow::Result<String> {
         let time =
             jiff::Timestamp::from_millisecond(time_ms + SECOND_MS - 1)?.strftime(TIME_FORMAT);
         let extension = self.extension();
-        Ok(format!("{timeline:06}/snapshots/{revision:019}_{time}_{users_version}.db{extension}"))
+        Ok(format!("{timeline:06}/snapshots/{revision:019}_{time}_{access_version}.db{extension}"))
     }
 
     /// Compresses and encrypts a file.
@@ -240,7 +247,7 @@ fn snapshot_file(object: &ObjectMeta) -> Option<SnapshotFile> {
     Some(SnapshotFile {
         revision,
         time_ms: jiff::tz::Offset::UTC.to_timestamp(time).ok()?.as_millisecond(),
-        users_version: fields.next()?.to_owned(),
+        access_version: fields.next()?.to_owned(),
         name: object.location.to_string(),
         bytes: object.size,
     })

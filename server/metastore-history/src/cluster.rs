@@ -61,16 +61,9 @@ pub fn is_refusal(error: &anyhow::Error, refusal: EtcdError) -> bool {
 }
 
 /// The start of a watch was compacted. It has the oldest revision that is left.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("the cluster is compacted up to revision {0}")]
 pub struct Compacted(pub i64);
-
-impl std::fmt::Display for Compacted {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(formatter, "the cluster is compacted up to revision {}", self.0)
-    }
-}
-
-impl std::error::Error for Compacted {}
 
 /// The running cluster.
 #[derive(Clone)]
@@ -92,6 +85,13 @@ async fn in_time<T>(call: impl Future<Output = Result<T, Status>>) -> anyhow::Re
 }
 
 impl Cluster {
+    pub fn new(
+        endpoints: &[String],
+        options: metastore_client::DialOptions,
+    ) -> anyhow::Result<Self> {
+        Ok(Self(metastore_client::Cluster::new(endpoints, options).map_err(anyhow::Error::msg)?))
+    }
+
     pub async fn ask<A: Message + Default>(
         &self,
         rpc: &Rpc,

@@ -48,7 +48,7 @@ pub struct Flags {
         conflicts_with = "without"
     )]
     compact_revision: Option<i64>,
-    /// Leave out the keys with this prefix; may be repeated
+    /// Leave out the keys with this prefix; may be repeated. The file then has the revision after the moment
     #[arg(long, value_name = "PREFIX")]
     without: Vec<std::ffi::OsString>,
 }
@@ -65,7 +65,8 @@ pub struct Exported {
 
 pub async fn run(flags: Flags, bucket: &Bucket, scratch_folder: &Path) -> anyhow::Result<Exported> {
     let folder = flags.file.parent().filter(|folder| !folder.as_os_str().is_empty());
-    let mut output = scratch_file(folder.unwrap_or(Path::new(".")))?;
+    let output = tempfile::NamedTempFile::new_in(folder.unwrap_or(Path::new(".")));
+    let mut output = output.with_context(|| format!("cannot write {}", flags.file.display()))?;
     let mut timelines = Timeline::chosen(bucket, flags.timeline).await?;
     // After a hole, the cluster can be lost before the keeper has its next snapshot.
     while flags.at.is_none()
@@ -79,8 +80,7 @@ pub async fn run(flags: Flags, bucket: &Bucket, scratch_folder: &Path) -> anyhow
     }
     let (timeline, revision) = locate(&timelines, flags.at).await?;
     let time_ms = if let Some(Moment::TimeMs(time_ms)) = flags.at { Some(time_ms) } else { None };
-    let snapshot =
-        timeline.download(timeline.snapshot_for(revision, time_ms)?, scratch_folder).await?;
+    let snapshot = timeline.download(revision, time_ms, scratch_folder).await?;
     let compact_revision =
         flags.compact_revision.unwrap_or(revision).max(snapshot.compact_revision);
     ensure!(
@@ -89,17 +89,20 @@ pub async fn run(flags: Flags, bucket: &Bucket, scratch_folder: &Path) -> anyhow
     );
 
     let mut ttls = HashMap::new();
-    let mut changes =
-        BufWriter::with_capacity(BUFFER_BYTES, scratch_file(scratch_folder)?.into_file());
+    let mut changes = BufWriter::with_capacity(BUFFER_BYTES, scratch_file(scratch_folder)?);
     let save = |history: History| {
-        ttls.extend(
-            history.leases.iter().map(|lease| (lease.id, lease.ttl.max(ENDED_TTL_SECONDS))),
-        );
+        for Lease { id, ttl } in &history.leases {
+            let known = ttls.entry(*id).or_insert(0);
+            *known = if *ttl > 0 { *ttl } else { *known };
+        }
         Ok(write_rows(&history, &mut changes)?)
     };
     timeline.read(snapshot.revision, revision, save).await?;
     let changes = changes.into_inner().map_err(std::io::IntoInnerError::into_error)?;
 
+    // The result is not that revision of the history. With the next one, no keeper takes the restored cluster for it.
+    let raised = i64::from(!flags.without.is_empty());
+    let (revision, compact_revision) = (revision + raised, compact_revision + raised);
     let without = flags.without.into_iter().map(OsStringExt::into_vec).collect();
     let mut store = Store {
         snapshot,
@@ -208,10 +211,13 @@ impl Store {
         self.leases = self.snapshot.file.rows("lease")?.into_iter().collect();
         for id in leased.into_values() {
             let row = id.to_be_bytes().to_vec();
-            let unknown = (!self.leases.contains_key(&row)).then_some(UNKNOWN_TTL_SECONDS);
-            if let Some(ttl) = ttls.get(&id).copied().or(unknown) {
-                self.leases.insert(row, Lease { id, ttl }.encode_to_vec());
-            }
+            let ttl = match ttls.get(&id) {
+                Some(ttl) if *ttl > 0 => *ttl,
+                _ if self.leases.contains_key(&row) => continue,
+                Some(_) => ENDED_TTL_SECONDS,
+                None => UNKNOWN_TTL_SECONDS,
+            };
+            self.leases.insert(row, Lease { id, ttl }.encode_to_vec());
         }
         Ok(())
     }

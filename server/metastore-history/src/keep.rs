@@ -7,6 +7,7 @@
 mod maintain;
 mod progress;
 mod record;
+mod serve;
 mod spool;
 mod upload;
 
@@ -17,10 +18,12 @@ use std::time::Duration;
 use anyhow::Context as _;
 use axum::routing::get;
 use axum::{Json, Router};
+use metastore_client::DialOptions;
 use metastore_object_stores::{Location, Service};
 use prometheus::{Gauge, Registry, TextEncoder};
 use sha2::{Digest, Sha256};
 use tokio::net::TcpListener;
+use tokio::runtime::Handle;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -61,6 +64,9 @@ pub struct Flags {
     /// Serve /metrics, /status and /healthz at this address, without TLS. They show no keys [default: nowhere]
     #[arg(long, value_name = "HOST:PORT")]
     listen: Option<String>,
+    /// The --etcd-prefix of kube-apiserver, for the plans that the web UI shows
+    #[arg(long, default_value = "/registry", value_name = "PREFIX")]
+    kubernetes_prefix: String,
     /// Format of the log on stderr
     #[arg(long, default_value = "text", value_parser = ["text", "json"], value_name = "FORMAT")]
     log_format: String,
@@ -84,7 +90,12 @@ impl Flags {
 }
 
 /// Keeps the history until SIGTERM or SIGINT.
-pub async fn run(flags: Flags, cluster: Cluster, key: Option<String>) -> anyhow::Result<()> {
+pub async fn run(
+    flags: Flags,
+    endpoints: Vec<String>,
+    options: DialOptions,
+    key: Option<String>,
+) -> anyhow::Result<()> {
     use std::io::IsTerminal;
     let log =
         tracing_subscriber::fmt().with_writer(std::io::stderr).with_target(false).with_env_filter(
@@ -107,7 +118,8 @@ pub async fn run(flags: Flags, cluster: Cluster, key: Option<String>) -> anyhow:
     bucket.encode(&crate::format::History::default())?;
     let spool_folder = flags.spool_folder().context("HOME is not set; give --spool-dir")?;
     let keeper = Arc::new(Keeper {
-        cluster,
+        cluster: Cluster::new(&endpoints, options.clone())?,
+        kubernetes_prefix: flags.kubernetes_prefix,
         bucket,
         spool: Spool::open(&spool_folder, flags.spool_bytes)?,
         interval: flags.interval,
@@ -124,14 +136,10 @@ pub async fn run(flags: Flags, cluster: Cluster, key: Option<String>) -> anyhow:
     }
     tracing::info!(to = flags.to, is_encrypted = keeper.bucket.key.is_some(), spool = %spool_folder.display(), "keeping the history");
 
-    let (mut terminate, mut interrupt) =
-        (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let signalled = stop_signal()?;
     let stop = CancellationToken::new();
     let deadline = async {
-        tokio::select! {
-            _ = terminate.recv() => {}
-            _ = interrupt.recv() => {}
-        }
+        signalled.await;
         stop.cancel();
         tokio::time::sleep(BUCKET_TIMEOUT).await;
         tracing::warn!(
@@ -139,15 +147,31 @@ pub async fn run(flags: Flags, cluster: Cluster, key: Option<String>) -> anyhow:
             "stopping with changes that wait in the spool"
         );
     };
-    // Its own task: it reads whole snapshots.
-    let maintainer = keeper.clone();
+    // These have threads of their own, because they read whole files.
+    let (runtime, maintainer, server) = (Handle::current(), keeper.clone(), keeper.clone());
     let maintenance = tokio::spawn(async move { maintain::run(&maintainer).await });
+    let service = tokio::task::spawn_blocking(move || {
+        runtime.block_on(serve::run(&server, &endpoints, &options))
+    });
     tokio::select! {
         () = copy(&keeper, &stop) => {}
         () = deadline => {}
         ended = maintenance => ended?,
+        ended = service => ended?,
     }
     Ok(())
+}
+
+/// Catches SIGTERM and SIGINT from now on. The future ends with the first one.
+pub fn stop_signal() -> std::io::Result<impl Future<Output = ()>> {
+    let (mut terminate, mut interrupt) =
+        (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    Ok(async move {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+    })
 }
 
 /// Records and uploads, until all changes before `stop` are in the bucket.

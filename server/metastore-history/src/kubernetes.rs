@@ -106,6 +106,11 @@ pub struct Object<'a> {
 }
 
 impl<'a> Object<'a> {
+    /// Whether a word is the object's resource or kind.
+    pub fn is_called(&self, word: &str) -> bool {
+        word.eq_ignore_ascii_case(self.name.plural()) || word.eq_ignore_ascii_case(&self.kind)
+    }
+
     pub fn uid(&self) -> Option<&str> {
         Some(&self.metadata.as_ref()?.uid)
     }

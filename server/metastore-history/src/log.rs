@@ -144,7 +144,15 @@ impl Printer<'_> {
                 }
                 Ok(())
             };
-            timeline.read(after, timeline.end().await?.position.revision, print).await?;
+            let (end, damage) = timeline.end().await?;
+            timeline.read(after, end.position.revision, print).await?;
+            eprintln!(
+                "timeline {} ends at {}, revision {}",
+                timeline.number,
+                time(end.complete_ms),
+                end.position.revision
+            );
+            damage.map_or(Ok(()), Err)?;
         }
         Ok(())
     }

@@ -161,7 +161,7 @@ struct Connection {
 }
 
 impl Connection {
-    fn cluster(self) -> anyhow::Result<Cluster> {
+    fn options(self) -> anyhow::Result<DialOptions> {
         anyhow::ensure!(
             self.key.is_none() || self.cert.is_some(),
             "--key is the key of --cert; select a key of the store with key=KEY"
@@ -181,7 +181,7 @@ impl Connection {
                 Some(Credentials::Password { user: user.to_owned(), password: password.to_owned() })
             }
         };
-        let options = DialOptions {
+        Ok(DialOptions {
             tls: (tls != TlsSettings::default()).then(|| ClientTls::open(&tls)).transpose()?,
             credentials,
             keepalive_time: PING_INTERVAL,
@@ -189,10 +189,7 @@ impl Connection {
             patience: Some(ENDPOINT_TIMEOUT),
             takes_turns: false,
             ..DialOptions::default()
-        };
-        Ok(Cluster(
-            metastore_client::Cluster::new(&self.endpoints, options).map_err(anyhow::Error::msg)?,
-        ))
+        })
     }
 }
 
@@ -212,16 +209,35 @@ async fn run(flags: Flags) -> anyhow::Result<()> {
     let bucket = |location: &str| {
         anyhow::Ok(Bucket { store: Location::parse(location)?.open()?, key: key.clone() })
     };
-    let cluster = || flags.connection.cluster();
+    let Connection { endpoints, cacert, cert, key: tls_key, .. } = &flags.connection;
+    let files = [
+        ("cacert", cacert),
+        ("cert", cert),
+        ("key", tls_key),
+        ("age-key-file", &flags.age_key_file),
+    ];
+    let files = files
+        .into_iter()
+        .filter_map(|(flag, file)| Some(format!("--{flag}={}", file.as_ref()?.display())));
+    let repeated =
+        [format!("--endpoints={}", endpoints.join(","))].into_iter().chain(files).collect();
+    let endpoints = endpoints.clone();
+    let options = flags.connection.options();
     match flags.command {
-        Command::Undo { keys, flags } => {
-            let (selection, cluster) = (&keys.selection()?, &cluster()?);
+        Command::Undo { keys, mut flags } => {
+            flags.repeated = repeated;
+            let (selection, cluster) = (&keys.selection()?, &Cluster::new(&endpoints, options?)?);
             let source = flags.source.open(key, &scratch_folder).await?;
+            let show = if prints_json {
+                |line: &str| eprintln!("{line}")
+            } else {
+                |line: &str| _ = text::print(line)
+            };
             let mut undo = undo::Undo {
                 cluster,
                 selection,
                 flags: &flags,
-                prints_json,
+                print: show,
                 report: Default::default(),
             };
             undo.run(&source, &scratch_folder).await?;
@@ -238,16 +254,21 @@ async fn run(flags: Flags) -> anyhow::Result<()> {
         Command::Log { keys, flags } => {
             let selection = keys.selection()?;
             let source = flags.source.open(key, &scratch_folder).await?;
-            log::run(&flags, &source, &cluster()?, &selection, prints_json).await
+            log::run(&flags, &source, &Cluster::new(&endpoints, options?)?, &selection, prints_json)
+                .await
         }
-        Command::Keep(flags) => keep::run(flags, cluster()?, key).await,
+        Command::Keep(flags) => keep::run(flags, endpoints, options?, key).await,
         Command::Status { from } => {
             let status = status::Status::read(&bucket(&from)?).await?;
             print(prints_json, &status, &status.lines().join("\n"))
         }
         Command::Export(flags) => {
             let bucket = bucket(&flags.from)?;
-            let exported = export::run(flags, &bucket, &scratch_folder).await?;
+            // The unfinished file is deleted when the export is dropped.
+            let exported = tokio::select! {
+                exported = export::run(flags, &bucket, &scratch_folder) => exported?,
+                _ = keep::stop_signal()? => anyhow::bail!("the export was interrupted"),
+            };
             print(prints_json, &exported, &exported.text)
         }
         Command::Completion { shell } => {

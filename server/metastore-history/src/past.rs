@@ -23,6 +23,8 @@ const FIRST_FILES: usize = 64;
 pub struct Past {
     pub revision: i64,
     pub timeline: Option<u32>,
+    /// Whether the source is a kept history that this cluster continues.
+    pub is_own_history: bool,
     pub time_ms: Option<i64>,
     /// The change after the moment, if the user named no moment: "namespace/shop was deleted at revision 8".
     pub cause: Option<String>,
@@ -40,7 +42,14 @@ struct Step {
     undone: Option<(Bytes, &'static str)>,
     /// The lease of a deleted key.
     lease: i64,
+    /// The pair before the change, if only this key is selected.
+    previous: Option<KeyValue>,
 }
+
+/// A kept history has no change that an undo would take back.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct NoDeletion(String);
 
 /// A search in the past.
 pub struct Search<'a> {
@@ -113,6 +122,11 @@ impl Search<'_> {
                 .as_ref()
                 .filter(|_| event.is_deletion)
                 .map_or(0, |previous| previous.lease),
+            previous: event
+                .previous
+                .as_ref()
+                .filter(|_| verb.is_some() && self.selection.range.is_single())
+                .map(detached),
         }
     }
 
@@ -145,6 +159,7 @@ impl Search<'_> {
                 revision: step.revision - 1,
                 time_ms: step.time_ms,
                 cause: Some(format!("{subject} {verb} at {when}revision {}", step.revision)),
+                state: step.previous.iter().map(|pair| (pair.key.clone(), pair.clone())).collect(),
                 ..Past::default()
             };
             let is_deletion =
@@ -217,7 +232,10 @@ impl Search<'_> {
     ) -> anyhow::Result<Past> {
         let newest = timelines.last().context("there is no timeline")?;
         // If the end cannot be read or compared, the files still serve.
-        let end = newest.end().await;
+        let end = match newest.end().await? {
+            (end, None) => Ok(end),
+            (_, Some(damage)) => Err(damage),
+        };
         let joint = match (&end, may_use_cluster) {
             (Ok(end), true) => self.joint(end).await,
             _ => Joint::Foreign,
@@ -248,19 +266,27 @@ impl Search<'_> {
                 }
                 let past = match found {
                     Some(past) => past,
-                    None => self.last_in_timeline(newest, position.revision).await?.with_context(|| {
+                    None => self.last_in_timeline(newest, position.revision).await?.ok_or_else(|| {
                         let advice = match timelines.len() {
                             1 => "`log` shows its changes, and --at takes any moment",
                             _ => "before that is a hole; find the moment with `log`, and give it as --at",
                         };
-                        format!("{} since revision {}, where timeline {} begins; {advice}", self.nothing(), newest.oldest_revision(), newest.number)
+                        let (nothing, oldest) = (self.nothing(), newest.oldest_revision());
+                        NoDeletion(format!("{nothing} since revision {oldest}, where timeline {} begins; {advice}", newest.number))
                     })?,
                 };
                 (newest, past)
             }
         };
         past.timeline = Some(timeline.number);
+        past.is_own_history = joint != Joint::Foreign;
+        if joint == Joint::Foreign && moment.is_some() && may_use_cluster {
+            warnings.push("this cluster does not continue the history: it is another one, was restored, or the user may not compare them".to_owned());
+        }
         past.warnings.extend(warnings);
+        if !past.state.is_empty() {
+            return Ok(past);
+        }
         let end =
             end.ok().filter(|_| timeline.number == newest.number).map(|end| end.position.revision);
         if end.is_some()
@@ -273,7 +299,7 @@ impl Search<'_> {
             };
             ensure!(
                 end >= Some(past.revision),
-                "revision {} is neither in the kept history nor in the cluster",
+                "revision {} is neither in the newest timeline nor in the cluster; --timeline chooses an older one",
                 past.revision
             );
         }
@@ -291,7 +317,7 @@ impl Search<'_> {
                 return Ok(Past { state, ..past });
             }
         }
-        let snapshot = timeline.download(snapshot?, self.scratch_folder).await?;
+        let snapshot = timeline.download(past.revision, None, self.scratch_folder).await?;
         past.state = snapshot.replay(self.selection, snapshot.revision, |_| {})?;
         let forwards = |history: History| {
             let selected =

@@ -11,8 +11,6 @@ use crate::kubernetes::{DEFINITIONS, NAMESPACES, Object, encryption_key};
 use crate::selection::{Selection, State, prefixed};
 use crate::text::printable;
 
-/// Resources whose objects describe what runs now.
-const TRANSIENT: [&str; 3] = ["pods", "events", "leases"];
 /// Resources whose objects make no controller create others, and that workloads need.
 const PASSIVE: [&str; 5] =
     ["configmaps", "secrets", "serviceaccounts", "persistentvolumeclaims", "services/specs"];
@@ -23,10 +21,15 @@ const LEFT_OUT: &str = "--without names them";
 const LEASE_ENDED: &str = "their leases have ended";
 const WAS_MARKED: &str = "they were being deleted at that moment";
 const DIFFERS: &str = "they have changed since; --exact changes them back";
-const REPLACED: &str = "other objects have their names now, and stay";
+pub const REPLACED: &str = "other objects have their names now, and stay";
 const NO_OWNER: &str = "their owners are gone, so the garbage collector would delete them";
 const NO_NAMESPACE: &str = "their namespaces are gone; undo namespace/NAME first";
 const NO_DEFINITION: &str = "their definitions are gone; undo crd/NAME first";
+
+/// Whether the objects of a resource describe what runs now.
+pub fn is_transient(resource: &str) -> bool {
+    ["pods", "events", "leases", "endpointslices", "services/endpoints"].contains(&resource)
+}
 
 /// The choices of the user.
 #[derive(Clone, Default, clap::Args)]
@@ -56,7 +59,7 @@ pub enum Action {
 }
 
 /// A key as the plan shows it.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Item {
     /// Of Kubernetes; empty for other keys.
     pub kind: String,
@@ -144,9 +147,27 @@ pub async fn plan(
     plan.writes = planner.in_order(writes, &mut plan.left).await?;
     planner.check_encryption(&plan.writes).await?;
     plan.warnings = planner.warnings(&plan.writes).await?;
+    for named in choices.with.iter().chain(&choices.without) {
+        if !past
+            .values()
+            .chain(present.values())
+            .filter_map(|pair| planner.object(pair))
+            .any(|object| object.is_called(named))
+        {
+            plan.warnings.push(format!("no object is of the resource {named}; use its full name, such as persistentvolumeclaims"));
+        }
+    }
     if choices.exact {
         // Without their namespace or definition, nothing would ever delete the objects.
         let deletes_root = selection.root.as_ref().is_some_and(|root| !past.contains_key(root));
+        if deletes_root && !present.is_empty() {
+            let what = &selection.text;
+            anyhow::ensure!(
+                choices.without.is_empty(),
+                "{what} did not exist at that moment, and --without would leave objects without it"
+            );
+            plan.warnings.push(format!("{what} did not exist at that moment. It is deleted with all its objects, and no finalizer runs"));
+        }
         for pair in present.values().filter(|pair| !past.contains_key(&pair.key)) {
             if deletes_root
                 || planner
@@ -205,7 +226,11 @@ impl<'a> Planner<'a> {
 
     /// Whether a Namespace or a definition is there after the undo.
     async fn will_exist(&mut self, key: &Bytes) -> anyhow::Result<bool> {
-        let pairs = [self.now(key).await?, self.past.get(key).cloned()];
+        let is_written = |pair: &&KeyValue| {
+            self.object(pair).is_none_or(|object| self.excluded(&object, self.past).is_none())
+        };
+        let past = self.past.get(key).filter(is_written).cloned();
+        let pairs = [self.now(key).await?, past];
         Ok(pairs.iter().flatten().any(|pair| !self.selection.registry.is_marked(pair)))
     }
 
@@ -234,12 +259,7 @@ impl<'a> Planner<'a> {
     /// Returns why an object is not written at all, whatever its state.
     fn excluded(&self, object: &Object, state: &State) -> Option<&'static str> {
         let name = object.name;
-        let is_named = |list: &[String]| {
-            list.iter().any(|named| {
-                named.eq_ignore_ascii_case(name.plural())
-                    || named.eq_ignore_ascii_case(&object.kind)
-            })
-        };
+        let is_named = |list: &[String]| list.iter().any(|named| object.is_called(named));
         if is_named(&self.choices.without) {
             return Some(LEFT_OUT);
         }
@@ -256,7 +276,7 @@ impl<'a> Planner<'a> {
                     .and_then(|pair| self.object(pair))
                     .is_some_and(|service| service.has_selector())
             }
-            resource => TRANSIENT.contains(&resource),
+            resource => is_transient(resource),
         };
         let is_bare_pod =
             name.resource == "pods" && object.metadata.is_some() && object.owners().is_empty();
@@ -372,6 +392,9 @@ impl<'a> Planner<'a> {
             .map(|(key, object)| ((object.name.namespace, object.name.name), key))
             .collect();
 
+        let readable: BTreeSet<_> =
+            past.values().filter_map(|pair| Some(self.object(pair)?.uid()?.to_owned())).collect();
+
         // Each object that comes back, with the owners of it that come back.
         let mut waiting: BTreeMap<&Bytes, Vec<&Bytes>> = BTreeMap::new();
         // Those that need none of them.
@@ -383,13 +406,7 @@ impl<'a> Planner<'a> {
                     owners.push(key);
                 } else if self.has_owner(owner, object.name.namespace).await? {
                     held.insert(key);
-                } else if !past
-                    .values()
-                    .filter_map(|pair| {
-                        self.object(pair).filter(|_| pair.key.ends_with(owner.name.as_bytes()))
-                    })
-                    .any(|known| known.uid() == Some(&owner.uid))
-                {
+                } else if !readable.contains(&owner.uid) {
                     owners.extend(encrypted.get(&(object.name.namespace, owner.name.as_str())));
                 }
             }

@@ -1,7 +1,9 @@
 //! A snapshot file of etcd or MetaStore.
 
+use std::fs::File;
 use std::ops::ControlFlow;
-use std::path::Path;
+use std::os::fd::AsRawFd;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
 use metastore_etcd_format::BoltFile;
@@ -11,20 +13,22 @@ use metastore_proto::{KeyValue, encoded_field_bytes};
 use metastore_revision_model::Revision;
 use object_store::ObjectStore;
 use prost::Message;
-use tempfile::{NamedTempFile, TempPath};
 
 use crate::format::Event;
 use crate::selection::{Selection, State, apply};
 
 /// The rows of the bucket `meta` with the compact revision.
 pub const COMPACT_ROWS: [&[u8]; 2] = [b"scheduledCompactRev", b"finishedCompactRev"];
-/// The start of the names of temporary files.
-pub const SCRATCH_PREFIX: &str = "metastore-history-scratch-";
 
-/// Creates a temporary file that only its owner can read.
-pub fn scratch_file(folder: &Path) -> anyhow::Result<NamedTempFile> {
-    let file = tempfile::Builder::new().prefix(SCRATCH_PREFIX).tempfile_in(folder);
-    file.with_context(|| format!("cannot create a file in {}", folder.display()))
+/// Creates a temporary file without a name, so that a killed program leaves no secret behind.
+pub fn scratch_file(folder: &Path) -> anyhow::Result<File> {
+    tempfile::tempfile_in(folder)
+        .with_context(|| format!("cannot create a file in {}", folder.display()))
+}
+
+/// Returns a path that opens such a file again.
+pub fn path_of(file: &File) -> PathBuf {
+    format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }
 
 /// One stored change.
@@ -70,16 +74,16 @@ impl Snapshot {
         Ok(snapshot)
     }
 
-    /// Fetches a snapshot from a store. Its file has no name afterwards, so that no killed program leaves it behind.
+    /// Fetches a snapshot from a store.
     pub async fn download(
         store: &dyn ObjectStore,
         name: &str,
         key: Option<String>,
         scratch_folder: &Path,
     ) -> anyhow::Result<Self> {
-        let (file, path): (_, TempPath) = scratch_file(scratch_folder)?.into_parts();
-        artifact::download(store, name.to_owned(), key, None, file).await?;
-        tokio::task::block_in_place(|| Self::open(&path))
+        let file = scratch_file(scratch_folder)?;
+        artifact::download(store, name.to_owned(), key, None, file.try_clone()?).await?;
+        tokio::task::block_in_place(|| Self::open(&path_of(&file)))
             .with_context(|| format!("cannot read {name}"))
     }
 

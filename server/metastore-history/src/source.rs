@@ -10,7 +10,7 @@ use crate::snapshot::Snapshot;
 use crate::timeline::Timeline;
 
 /// The flags that choose a source.
-#[derive(clap::Args)]
+#[derive(Default, clap::Args)]
 pub struct Flags {
     /// A kept history (the --to of `keep`), or a snapshot file, which may be a backup of the operator in its bucket [default: the
     /// revisions that the cluster has not compacted]

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use crate::bucket::{Bucket, Unreadable};
+use crate::bucket::Bucket;
 use crate::text::{now_ms, time};
 use crate::timeline::{End, Timeline};
 
@@ -78,14 +78,12 @@ impl Status {
         let timelines = Timeline::chosen(bucket, None).await?;
         let mut status = Self::of(&timelines);
         for (position, timeline) in timelines.iter().enumerate() {
-            match timeline.end().await {
-                Ok(end) => {
-                    status.set_end(end);
-                    let shown = &mut status.timelines[position];
-                    (shown.until, shown.revision) = (status.until.clone(), Some(status.revision));
-                }
-                Err(error) if error.is::<Unreadable>() => status.error = error.to_string(),
-                Err(error) => return Err(error),
+            let (end, damage) = timeline.end().await?;
+            status.set_end(end);
+            let shown = &mut status.timelines[position];
+            (shown.until, shown.revision) = (status.until.clone(), Some(status.revision));
+            if let Some(damage) = damage {
+                status.error = format!("timeline {}: {damage}", timeline.number);
             }
         }
         Ok(status)
@@ -105,8 +103,7 @@ impl Status {
                 timeline.number,
                 moment(&timeline.from, timeline.from_revision)
                     .unwrap_or("its first snapshot, which is missing,".into()),
-                moment(&timeline.until, timeline.revision)
-                    .unwrap_or("a file that cannot be read".into()),
+                moment(&timeline.until, timeline.revision).unwrap_or_default(),
                 crate::text::count(timeline.snapshots, "snapshot"),
                 metastore_proto::human_bytes(timeline.bytes),
             ));

@@ -15,6 +15,16 @@ pub fn now_ms() -> i64 {
     Timestamp::now().as_millisecond()
 }
 
+/// Returns the later of two times. One that is far ahead of the clock is from a wrong clock, and does not count.
+pub fn later(first_ms: i64, second_ms: i64) -> i64 {
+    let now = now_ms();
+    [first_ms, second_ms]
+        .into_iter()
+        .filter(|time_ms| *time_ms <= now + MINUTE_MS)
+        .max()
+        .unwrap_or(now)
+}
+
 pub fn milliseconds(duration: Duration) -> i64 {
     i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)
 }

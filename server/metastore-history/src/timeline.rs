@@ -4,11 +4,12 @@ use std::path::Path;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use futures::{StreamExt, stream};
+use metastore_object_stores::artifact::OTHER_KEY;
 
-use crate::bucket::{Begin, Bucket, ChangeFile, SnapshotFile, Unreadable};
+use crate::bucket::{Begin, Bucket, ChangeFile, Seen, SnapshotFile, Unreadable};
 use crate::format::{Changes, Event, History, Position};
 use crate::snapshot::Snapshot;
-use crate::text::{Moment, SECOND_MS, time};
+use crate::text::{Moment, SECOND_MS, later, time};
 
 /// Files that are fetched ahead of the reader.
 const FETCHES_AT_ONCE: usize = 8;
@@ -28,12 +29,25 @@ pub struct End {
     pub complete_ms: i64,
 }
 
+/// A fault behind the last revision of a timeline that can be read.
+#[derive(Debug, thiserror::Error)]
+pub enum Damage {
+    #[error("the history can be read only up to revision {revision}: {cause}")]
+    Unreadable { revision: i64, cause: String },
+    #[error(
+        "the history can be read only up to revision {revision}: the files up to revision {until} are missing"
+    )]
+    Missing { revision: i64, until: i64 },
+}
+
 /// A timeline with the list of its files.
 #[derive(Clone)]
 pub struct Timeline {
     pub bucket: Bucket,
     pub number: u32,
     pub begin: Begin,
+    /// It was read before the list, which therefore has its revision.
+    seen: Option<Seen>,
     pub changes: Vec<ChangeFile>,
     pub snapshots: Vec<SnapshotFile>,
 }
@@ -41,9 +55,25 @@ pub struct Timeline {
 impl Timeline {
     /// Lists a timeline. `None`: it does not exist.
     pub async fn open(bucket: &Bucket, number: u32) -> anyhow::Result<Option<Self>> {
-        let Some(begin) = bucket.begin(number).await? else { return Ok(None) };
+        let (begin, seen) = (bucket.begin(number).await?, bucket.seen(number).await?);
         let (changes, snapshots) = bucket.files(number).await?;
-        Ok(Some(Self { bucket: bucket.clone(), number, begin, changes, snapshots }))
+        let from_files = || {
+            let first_change =
+                changes.first().map(|file| (file.first_revision - 1, file.written_ms));
+            let (revision, time_ms) =
+                snapshots.first().map(|file| (file.revision, file.time_ms)).or(first_change)?;
+            let reason = "its timeline.json is missing or damaged".to_owned();
+            Some(Begin { position: Position { revision, ..Position::default() }, time_ms, reason })
+        };
+        let begin = begin.or_else(from_files);
+        Ok(begin.map(|begin| Self {
+            bucket: bucket.clone(),
+            number,
+            begin,
+            seen,
+            changes,
+            snapshots,
+        }))
     }
 
     /// Lists all timelines, the oldest first.
@@ -64,37 +94,67 @@ impl Timeline {
         Ok(timelines)
     }
 
-    /// Returns the revision before the oldest change that is still kept.
+    /// Returns the revision after which the timeline must have all changes.
     pub fn oldest_revision(&self) -> i64 {
-        self.changes.first().map_or(self.begin.position.revision, |file| file.first_revision - 1)
+        let before_changes = self
+            .changes
+            .first()
+            .map_or(self.begin.position.revision, |file| file.first_revision - 1);
+        self.snapshots.first().map_or(before_changes, |file| file.revision.min(before_changes))
     }
 
-    /// Reads the last files. If one of them is damaged, the error is [`Unreadable`].
-    pub async fn end(&self) -> anyhow::Result<End> {
-        let seen = self.bucket.seen(self.number).await?;
+    /// Reads the last files. Returns the end of those that can be read, and the damage behind it.
+    pub async fn end(&self) -> anyhow::Result<(End, Option<Damage>)> {
         let mut end = End { position: self.begin.position, complete_ms: self.begin.time_ms };
+        let mut damage = None;
         // A small file can repeat a part of the last joined one.
         for is_joined in [true, false] {
-            let Some(file) = self.changes.iter().rfind(|file| file.is_joined == is_joined) else {
-                continue;
-            };
-            let history = match self.bucket.read(&file.name).await {
-                Ok(history) => {
-                    history.with_context(|| format!("{} has gone; try again", file.name))?
+            for file in self.changes.iter().rev().filter(|file| file.is_joined == is_joined) {
+                let history = match self.bucket.read(&file.name).await {
+                    Ok(history) => {
+                        history.with_context(|| format!("{} has gone; try again", file.name))?
+                    }
+                    Err(error) if error.is::<Unreadable>() => {
+                        let is_other_key = error.to_string().contains(OTHER_KEY);
+                        damage = damage.max(Some((file.first_revision, error.to_string())));
+                        if is_other_key { break } else { continue }
+                    }
+                    Err(error) => return Err(error),
+                };
+                if history.last_revision() > end.position.revision {
+                    end = End { position: history.end(), complete_ms: history.complete_ms };
                 }
-                Err(error) if error.is::<Unreadable>() && Some(file) != self.changes.last() => {
-                    continue;
-                }
-                Err(error) => return Err(error),
-            };
-            if history.last_revision() > end.position.revision {
-                end = End { position: history.end(), complete_ms: history.complete_ms };
+                break;
             }
         }
-        if let Some(seen) = seen.filter(|seen| seen.revision <= end.position.revision) {
-            end.complete_ms = end.complete_ms.max(seen.time_ms);
+        let revision = end.position.revision;
+        let mut damage = damage
+            .filter(|(first, _)| *first > revision)
+            .map(|(_, cause)| Damage::Unreadable { revision, cause });
+        match self.seen {
+            Some(seen) if seen.revision <= revision => {
+                end.complete_ms = later(end.complete_ms, seen.time_ms)
+            }
+            Some(seen) => {
+                damage = damage.or(Some(Damage::Missing { revision, until: seen.revision }))
+            }
+            None => {}
         }
-        Ok(end)
+        Ok((end, damage))
+    }
+
+    /// Returns the file that has a revision, or follows it.
+    pub async fn file_with(&self, revision: i64) -> anyhow::Result<Option<History>> {
+        for file in self.files_between(revision - 1, revision + 1).iter().rev() {
+            match self.bucket.read(&file.name).await {
+                Ok(Some(history)) if history.position(revision).is_some() => {
+                    return Ok(Some(history));
+                }
+                Err(error) if !error.is::<Unreadable>() => return Err(error),
+                _ => {}
+            }
+        }
+        Ok(None)
     }
 
     /// Returns the files that can have changes after one revision and up to another.
@@ -242,20 +302,36 @@ impl Timeline {
         })
     }
 
+    /// Fetches the snapshot of [`Self::snapshot_for`]. If that fails, an earlier one with its changes serves as well.
     pub async fn download(
         &self,
-        file: &SnapshotFile,
+        revision: i64,
+        time_ms: Option<i64>,
         scratch_folder: &Path,
     ) -> anyhow::Result<Snapshot> {
-        let (store, key) = (&self.bucket.store, self.bucket.key.clone());
-        let snapshot = Snapshot::download(store, &file.name, key, scratch_folder).await?;
-        ensure!(
-            snapshot.revision == file.revision,
-            "{} has revision {}",
-            file.name,
-            snapshot.revision
-        );
-        Ok(snapshot)
+        let best = self.snapshot_for(revision, time_ms)?;
+        let mut files =
+            self.snapshots.iter().rev().skip_while(|file| file.name != best.name).skip(1);
+        let mut file = best;
+        loop {
+            let snapshot = Snapshot::download(
+                &self.bucket.store,
+                &file.name,
+                self.bucket.key.clone(),
+                scratch_folder,
+            )
+            .await;
+            let error = match snapshot {
+                Ok(snapshot) if snapshot.revision == file.revision => return Ok(snapshot),
+                Ok(snapshot) => anyhow!("{} has revision {}", file.name, snapshot.revision),
+                Err(error) => error,
+            };
+            let Some(earlier) = files.next().filter(|_| file.name == best.name) else {
+                return Err(error);
+            };
+            eprintln!("{}; taking the snapshot before it", crate::text::cause(&error));
+            file = earlier;
+        }
     }
 }
 
@@ -265,7 +341,7 @@ pub async fn locate(
     timelines: &[Timeline],
     moment: Option<Moment>,
 ) -> anyhow::Result<(&Timeline, i64)> {
-    let mut later: Option<&Timeline> = None;
+    let mut next: Option<&Timeline> = None;
     for timeline in timelines.iter().rev() {
         let has_begun = match moment {
             None => true,
@@ -273,20 +349,14 @@ pub async fn locate(
             Some(Moment::TimeMs(time_ms)) => timeline.begin.time_ms <= time_ms,
         };
         if !has_begun {
-            later = Some(timeline);
+            next = Some(timeline);
             continue;
         }
-        let end = match (timeline.end().await, moment) {
-            // The reader names the damaged file if it needs it.
-            (Err(error), Some(Moment::Revision(revision))) if error.is::<Unreadable>() => {
-                return Ok((timeline, revision));
-            }
-            (end, _) => end?,
-        };
+        let (end, damage) = timeline.end().await?;
         let last = end.position.revision;
         let newest_snapshot = timeline.snapshots.last().map_or(0, |snapshot| snapshot.revision);
         match moment {
-            None => return Ok((timeline, last.max(newest_snapshot))),
+            None if damage.is_none() => return Ok((timeline, last.max(newest_snapshot))),
             Some(Moment::Revision(revision)) if revision <= last || revision == newest_snapshot => {
                 return Ok((timeline, revision));
             }
@@ -295,12 +365,15 @@ pub async fn locate(
             }
             _ => {}
         }
+        if let Some(damage) = damage {
+            bail!("{damage}; choose a moment with --at");
+        }
         let ends = format!(
             "timeline {} ends at {}, revision {last}",
             timeline.number,
             time(end.complete_ms)
         );
-        match later {
+        match next {
             None => bail!(
                 "the moment is not kept yet: {ends}; wait some seconds, or choose an older timeline with --timeline"
             ),

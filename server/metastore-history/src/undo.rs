@@ -15,13 +15,15 @@ use metastore_proto::etcdserverpb::{
 };
 use metastore_proto::repeat::is_lost;
 use metastore_proto::rpc;
+use metastore_proto::v1::{KeptVersion, ReportRequest};
 use serde::Serialize;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::cluster::{Cluster, Refusal, is_refusal};
+use crate::format::Event;
 use crate::kubernetes::NAMESPACES;
-use crate::past::{Past, Search};
-use crate::plan::{self, Action, Choices, Item, Plan, Write};
+use crate::past::{NoDeletion, Past, Search};
+use crate::plan::{self, Action, Choices, Item, Plan, REPLACED, Write};
 use crate::selection::{Selection, State};
 use crate::source::{self, Source};
 use crate::text::{self, DAY_MS, Moment, count, now_ms, shell_word};
@@ -34,9 +36,9 @@ const BATCH_KEYS: usize = GROUP_KEYS * GROUP_KEYS;
 const OVERHEAD_BYTES: usize = 64;
 /// Pause between two waves.
 const WAVE_PAUSE: Duration = Duration::from_secs(2);
-/// A deletion counts as stopped when it has taken nothing for so long. The namespace controller waits 5 s before it begins.
+/// A pass of a controller counts as ended when it has deleted nothing for so long, or has lasted for the second time.
 const QUIET: Duration = Duration::from_secs(10);
-const QUIET_TIMEOUT: Duration = Duration::from_secs(180);
+const PASS_TIMEOUT: Duration = Duration::from_secs(180);
 /// How often the objects that a controller has deleted again are written again.
 const REPAIRS_MAX: usize = 2;
 /// How often a transaction is sent whose response is lost. Its conditions make that safe.
@@ -45,7 +47,7 @@ const SENDS_MAX: usize = 5;
 const SHOWN_MAX: usize = 8;
 
 /// The flags of `undo`.
-#[derive(clap::Args)]
+#[derive(Default, clap::Args)]
 pub struct Flags {
     #[command(flatten)]
     pub source: source::Flags,
@@ -70,6 +72,9 @@ pub struct Flags {
     /// The command by which the user has called this one, for the line that says how to take the undo back
     #[arg(long, hide = true)]
     command_name: Option<String>,
+    /// The common flags that this line must repeat.
+    #[arg(skip)]
+    pub repeated: Vec<String>,
 }
 
 /// The result of an undo.
@@ -88,22 +93,54 @@ pub struct Report {
     text: String,
 }
 
+/// The keys that were not written, by the reason.
+type Failures = BTreeMap<String, Vec<Item>>;
+
 /// An undo that is going on.
 pub struct Undo<'a> {
     pub cluster: &'a Cluster,
     pub selection: &'a Selection,
     pub flags: &'a Flags,
-    /// Whether stdout is for JSON, so that the text goes to stderr.
-    pub prints_json: bool,
+    /// Shows a line to the user.
+    pub print: fn(&str),
     pub report: Report,
+}
+
+/// Returns the plan of an undo of one key, for the web UI. It is empty if there is no deletion.
+pub async fn preview(
+    cluster: &Cluster,
+    selection: &Selection,
+    source: &Source,
+    scratch_folder: &Path,
+) -> anyhow::Result<ReportRequest> {
+    let search = Search { cluster, selection, is_exact: false, scratch_folder };
+    let past = match search.past(source, None, true).await {
+        Err(error) if error.is::<NoDeletion>() => return Ok(ReportRequest::default()),
+        past => past?,
+    };
+    let flags = &Flags::default();
+    let mut undo = Undo { cluster, selection, flags, print: |_| {}, report: Report::default() };
+    match undo.plan(&past, &flags.choices).await {
+        Ok((plan, _)) => undo.show(&past, &plan, false),
+        Err(error) => undo.say(&text::cause(&error)),
+    }
+    Ok(ReportRequest {
+        versions: past
+            .state
+            .values()
+            .map(|pair| KeptVersion { pair: Some(pair.into()), time_ms: 0 })
+            .collect(),
+        plan: undo.report.text,
+        can_undo: undo.report.create > 0,
+        deleted_revision: past.revision + 1,
+        deleted_ms: past.time_ms.unwrap_or(0),
+        ..ReportRequest::default()
+    })
 }
 
 impl Undo<'_> {
     fn say(&mut self, line: &str) {
-        match self.prints_json {
-            true => eprintln!("{line}"),
-            false => drop(text::print(line)),
-        }
+        (self.print)(line);
         self.report.text += &format!("{line}\n");
     }
 
@@ -135,9 +172,9 @@ impl Undo<'_> {
                 bail!("nothing was written; type yes, or give --yes");
             }
         }
-        let written = self.carry_out(&past, plan.writes, root).await;
+        let written = self.carry_out(&past, plan, root).await;
         if let Some(revision) = self.report.take_back_revision {
-            self.say(&format!("take it back with: {}", self.take_back(source, revision)));
+            self.say(&format!("take it back with: {}", self.take_back(&past, revision)));
         }
         written
     }
@@ -151,20 +188,27 @@ impl Undo<'_> {
         ))
     }
 
-    fn take_back(&self, source: &Source, revision: i64) -> String {
-        let Flags { command_name, choices, .. } = self.flags;
+    fn take_back(&self, past: &Past, revision: i64) -> String {
+        let Flags { command_name, choices, source, repeated, .. } = self.flags;
         let mut words =
             vec![self.selection.text.clone(), format!("--at={revision}"), "--exact".to_owned()];
-        if let (Source::Kept(_), Some(from), None) = (source, &self.flags.source.from, command_name)
-        {
-            words.push(format!("--from={from}"));
+        if command_name.is_none() {
+            // In another history, this revision has other keys.
+            words.extend(
+                source
+                    .from
+                    .iter()
+                    .filter(|_| past.is_own_history)
+                    .map(|from| format!("--from={from}")),
+            );
+            words.extend(repeated.iter().cloned());
         }
         if self.selection.registry.0 != "/registry/" {
             words.push(format!("--kubernetes-prefix={}", self.selection.registry.0));
         }
-        words.extend(
-            (!choices.with.is_empty()).then(|| format!("--with={}", choices.with.join(","))),
-        );
+        for (flag, names) in [("with", &choices.with), ("without", &choices.without)] {
+            words.extend((!names.is_empty()).then(|| format!("--{flag}={}", names.join(","))));
+        }
         let words: Vec<_> = words.iter().map(|word| shell_word(word)).collect();
         format!(
             "{} {}",
@@ -208,7 +252,7 @@ impl Undo<'_> {
         let own = [
             (
                 is_being_deleted,
-                "the deletion still goes on. The undo stops it first, and also brings back what it takes until then",
+                "the deletion still goes on. The undo waits for the end of the controller's pass, stops the deletion, and also brings back what it has taken until then",
             ),
             (
                 is_old && has_objects,
@@ -271,148 +315,172 @@ impl Undo<'_> {
     async fn carry_out(
         &mut self,
         past: &Past,
-        mut writes: Vec<Write>,
+        plan: Plan,
         marked_root: Option<&Bytes>,
     ) -> anyhow::Result<()> {
-        let missing_only = Choices { exact: false, ..self.flags.choices.clone() };
-        if let Some(root) = marked_root {
-            self.stop_deletion(past, root).await?;
-            writes.retain(|write| write.action != Action::Create);
-            writes.splice(..0, self.plan(past, &missing_only).await?.0.writes);
-        }
+        let Plan { mut writes, left, .. } = plan;
         let started = Instant::now();
-        let done = self.write(&writes).await?;
+        let mut done = Vec::new();
+        for tries in 1.. {
+            if let Some(root) = marked_root {
+                self.until_pass_has_ended(past, root).await?;
+                let missing = self.missing(past).await?.0.writes;
+                let keys: BTreeSet<_> = missing.iter().map(|write| write.key.clone()).collect();
+                writes.retain(|write| write.action != Action::Create && !keys.contains(&write.key));
+                writes.splice(..0, missing);
+            }
+            let failed = self.write(&writes, &mut done).await?;
+            // The controller can write the status of the root between the plan and the write.
+            if marked_root.is_none_or(|root| done.iter().any(|write| write.key == root))
+                || tries == SENDS_MAX
+            {
+                self.name_failures(failed);
+                break;
+            }
+        }
         self.say(&format!(
             "wrote {} in {:.1} s",
             count(done.len(), "key"),
             started.elapsed().as_secs_f64()
         ));
 
-        let created = done.into_iter().filter(|write| write.action == Action::Create);
-        let (may_be_collected, created): (Vec<_>, BTreeSet<_>) =
-            created.map(|write| (write.may_have_owner, &write.key)).unzip();
-        let is_deleted = |state: &State| {
-            self.selection.root.as_ref().is_some_and(|root| {
-                state.get(root).is_none_or(|pair| self.selection.registry.is_marked(pair))
-            })
-        };
-        let pause = self.flags.compare_after;
-        let is_in_danger = marked_root.is_some() || may_be_collected.contains(&true);
-        if pause.is_zero() || !is_in_danger || is_deleted(&past.state) {
-            return Ok(());
+        done.retain(|write| write.action == Action::Create);
+        let is_in_danger = marked_root.is_some() || done.iter().any(|write| write.may_have_owner);
+        if is_in_danger && !self.flags.compare_after.is_zero() && !self.is_deleted(&past.state) {
+            let known = left.get(REPLACED).map_or(&[][..], Vec::as_slice);
+            self.repair(past, done, marked_root, known).await?;
         }
-        let selection = self.selection;
+        Ok(())
+    }
+
+    /// Plans only the keys that are missing now.
+    async fn missing(&self, past: &Past) -> anyhow::Result<(Plan, State)> {
+        self.plan(past, &Choices { exact: false, ..self.flags.choices.clone() }).await
+    }
+
+    /// Whether the selection has a root, which is missing or marked.
+    fn is_deleted(&self, state: &State) -> bool {
+        let Selection { root, registry, .. } = self.selection;
+        root.as_ref()
+            .is_some_and(|root| state.get(root).is_none_or(|pair| registry.is_marked(pair)))
+    }
+
+    /// Waits while the controller of a marked root deletes its objects. It writes the root at the end of each pass, and cannot be
+    /// stopped before. Meanwhile the mark keeps other controllers from making new objects in the place of the deleted ones.
+    async fn until_pass_has_ended(&self, past: &Past, root: &Bytes) -> anyhow::Result<()> {
+        let Self { cluster, selection, .. } = *self;
+        let Some(present) = cluster.get(root.clone(), 0).await? else { return Ok(()) };
+        let deadline = Instant::now() + PASS_TIMEOUT;
+        // The pass counts as ended at this time.
+        let mut end = Instant::now();
+        let note = |event: &Event, end: &mut Instant| {
+            let key = &event.pair.key;
+            let lasts =
+                selection.registry.name(key).is_some_and(|name| !plan::is_transient(name.resource));
+            if key == root {
+                *end = Instant::now();
+            } else if lasts && past.state.contains_key(key) && selection.begins_deletion(event) {
+                *end = deadline.min(Instant::now() + QUIET);
+            }
+        };
+        let newest = cluster.header(&selection.origin()).await?.revision;
+        cluster
+            .replay(&selection.bounds(), present.mod_revision, |event| note(event, &mut end))
+            .await?;
+        let mut watch = cluster.watch(&selection.bounds(), newest + 1).await?;
+        while Instant::now() < end
+            && let Ok(events) = timeout_at(end, watch.next()).await
+        {
+            events?.iter().for_each(|event| note(event, &mut end));
+        }
+        Ok(())
+    }
+
+    /// Compares again, and writes the objects again that a controller has deleted. `replaced` were so in the plan.
+    async fn repair(
+        &mut self,
+        past: &Past,
+        mut done: Vec<Write>,
+        marked_root: Option<&Bytes>,
+        replaced: &[Item],
+    ) -> anyhow::Result<()> {
+        let pause = self.flags.compare_after;
+        let created: BTreeSet<_> = done.drain(..).map(|write| write.key).collect();
         for repairs in 0..=REPAIRS_MAX {
             self.say(&format!(
                 "comparing again in {pause:?}, because controllers may delete objects"
             ));
             sleep(pause).await;
-            let (plan, present) = self.plan(past, &missing_only).await?;
-            if let Some(root) = &selection.root
-                && present.get(root).is_none_or(|pair| selection.registry.is_marked(pair))
-            {
+            let (mut plan, present) = self.missing(past).await?;
+            if self.is_deleted(&present) {
                 bail!(
                     "{} was deleted again; find the client that deletes it, and repeat the undo",
-                    selection.text
+                    self.selection.text
                 );
             }
-            let mut missing = plan.writes;
-            missing.retain(|write| marked_root.is_some() || created.contains(&write.key));
-            missing.extend(marked_root.and_then(|root| self.lost_finalizer(past, &present, root)));
-            let items: Vec<_> = missing.iter().map(|write| &write.item).collect();
-            if missing.is_empty() {
-                self.say("nothing is missing");
-                break;
-            } else if repairs < REPAIRS_MAX {
-                self.row("repair", &items, true, "");
-                self.write(&missing).await?;
-            } else {
-                self.report.not_written += missing.len();
-                self.row("failed", &items, true, "a controller deletes them each time; restart kube-controller-manager, and repeat the undo");
+            plan.writes.retain(|write| marked_root.is_some() || created.contains(&write.key));
+            plan.writes
+                .extend(marked_root.and_then(|root| self.lost_finalizer(past, &present, root)));
+            let items: Vec<_> = plan.writes.iter().map(|write| write.item.clone()).collect();
+            if !items.is_empty() && repairs < REPAIRS_MAX {
+                self.row("repair", &items.iter().collect::<Vec<_>>(), true, "");
+                let failed = self.write(&plan.writes, &mut done).await?;
+                self.name_failures(failed);
+                continue;
             }
+            let mut remade = plan.left.remove(REPLACED).unwrap_or_default();
+            remade.retain(|item| !replaced.contains(item));
+            self.row(
+                "check",
+                &remade.iter().collect::<Vec<_>>(),
+                true,
+                "controllers have made them anew, with other UIDs",
+            );
+            if items.is_empty() {
+                self.say("nothing is missing");
+            }
+            let reason = "a controller deletes them each time; restart kube-controller-manager, and repeat the undo";
+            self.name_failures(Failures::from([(reason.to_owned(), items)]));
+            break;
         }
         Ok(())
     }
 
-    /// Returns the write that puts a root back as it was, whatever it is now.
-    fn root_write(&self, past: &Past, root: &Bytes, present_revision: i64) -> Write {
-        let item = Item { kind: String::new(), name: self.selection.text.clone() };
-        let (key, family, pair) = (root.clone(), root.clone(), past.state.get(root).cloned());
-        Write {
-            key,
-            item,
-            action: Action::Create,
-            present_revision,
-            pair,
-            wave: 0,
-            family,
-            may_have_owner: false,
-        }
-    }
-
     /// At the end of its pass, the namespace controller takes its finalizer from the Namespace, also from one without a mark. A later
-    /// deletion would then leave the objects behind.
+    /// deletion would then leave the objects behind. Returns the write that repairs this.
     fn lost_finalizer(&self, past: &Past, present: &State, root: &Bytes) -> Option<Write> {
-        let now = present.get(root)?;
-        let [before, after] = [past.state.get(root)?, now]
-            .map(|pair| self.selection.registry.object(&pair.key, &pair.value));
+        let (then, now) = (past.state.get(root)?, present.get(root)?);
+        let [before, after] =
+            [then, now].map(|pair| self.selection.registry.object(&pair.key, &pair.value));
         let (before, after) = (before?, after?);
         let is_lost = before.name.resource == NAMESPACES
             && before.uid() == after.uid()
             && before.spec != after.spec;
-        is_lost.then(|| self.root_write(past, root, now.mod_revision))
+        is_lost.then(|| Write {
+            key: root.clone(),
+            item: Item { kind: before.kind, name: before.name.name.to_owned() },
+            action: Action::Change,
+            present_revision: now.mod_revision,
+            pair: Some(then.clone()),
+            wave: 0,
+            family: root.clone(),
+            may_have_owner: false,
+        })
     }
 
-    /// Takes the mark from a root, and waits until its controller has ended its pass.
-    async fn stop_deletion(&mut self, past: &Past, root: &Bytes) -> anyhow::Result<()> {
-        let Self { cluster, selection, .. } = *self;
-        let uid = |pair: &metastore_proto::KeyValue| {
-            Some(selection.registry.object(&pair.key, &pair.value)?.uid()?.to_owned())
-        };
-        let deadline = Instant::now() + QUIET_TIMEOUT;
-        // The controller writes the status of the root, and may end the deletion, between the plan and this write.
-        let revision = loop {
-            let present = cluster.get(root.clone(), 0).await?;
-            if present
-                .as_ref()
-                .is_some_and(|present| uid(present) != past.state.get(root).and_then(uid))
-                || Instant::now() > deadline
-            {
-                bail!("{} was changed since the plan; repeat the undo", selection.text);
-            }
-            let write =
-                self.root_write(past, root, present.map_or(0, |present| present.mod_revision));
-            let (revision, outcomes) = self.send(&[write]).await?;
-            if outcomes == [true] {
-                break revision;
-            }
-        };
-        self.report.written += 1;
-        self.say(&format!(
-            "{} is back. Waiting until its controller has stopped deleting",
-            selection.text
-        ));
-        let mut watch = cluster.watch(&selection.bounds(), revision + 1).await?;
-        let mut quiet = Instant::now() + QUIET;
-        while let Ok(events) = timeout_at(quiet.min(deadline), watch.next()).await {
-            if events?.iter().any(|event| {
-                past.state.contains_key(&event.pair.key) && selection.begins_deletion(event)
-            }) {
-                quiet = Instant::now() + QUIET;
-            }
+    fn name_failures(&mut self, failed: Failures) {
+        for (reason, items) in failed {
+            self.report.not_written += items.len();
+            self.row("failed", &items.iter().collect::<Vec<_>>(), true, &reason);
         }
-        let present =
-            State::from_iter(cluster.get(root.clone(), 0).await?.map(|pair| (root.clone(), pair)));
-        if let Some(write) = self.lost_finalizer(past, &present, root) {
-            self.send(&[write]).await?;
-        }
-        Ok(())
     }
 
-    /// Writes keys, and names those that it could not write. Returns the others.
-    async fn write<'w>(&mut self, writes: &'w [Write]) -> anyhow::Result<Vec<&'w Write>> {
-        let (mut done, mut failed): (_, BTreeMap<String, Vec<&Item>>) =
-            (Vec::new(), BTreeMap::new());
+    /// Writes keys, and adds them to `done`. Returns those that it could not write.
+    async fn write(&mut self, writes: &[Write], done: &mut Vec<Write>) -> anyhow::Result<Failures> {
+        let mut failed = Failures::new();
+        let mut fail = |reason: String, write: &Write| {
+            failed.entry(reason).or_default().push(write.item.clone())
+        };
         for (position, wave) in writes.chunk_by(|a, b| a.wave == b.wave).enumerate() {
             if position > 0 && wave[0].wave > 0 {
                 sleep(WAVE_PAUSE).await;
@@ -422,23 +490,24 @@ impl Undo<'_> {
             while let Some(batch) = waiting.pop() {
                 let started = Instant::now();
                 match self.send(batch).await {
-                    Ok((_, outcomes)) => {
+                    Ok(outcomes) => {
                         for (write, is_written) in batch.iter().zip(outcomes) {
+                            self.report.written += usize::from(is_written);
                             match is_written {
-                                true => done.push(write),
-                                false => failed
-                                    .entry("a client has written them since the plan".into())
-                                    .or_default()
-                                    .push(&write.item),
+                                true => done.push(write.clone()),
+                                false => {
+                                    fail("a client has written them since the plan".into(), write)
+                                }
                             }
                         }
                     }
                     Err(error) if !is_about_one_key(&error) => {
-                        return Err(error.context("the undo has ended in the middle; repeat it"));
+                        let revision = self.report.revision;
+                        return Err(error.context(format!(
+                            "the undo has ended in the middle; repeat it with --at={revision}"
+                        )));
                     }
-                    Err(error) if batch.len() == 1 => {
-                        failed.entry(error.to_string()).or_default().push(&batch[0].item)
-                    }
+                    Err(error) if batch.len() == 1 => fail(error.to_string(), &batch[0]),
                     Err(_) => {
                         let (first, second) = batch.split_at(batch.len() / 2);
                         waiting.extend([second, first]);
@@ -448,16 +517,11 @@ impl Undo<'_> {
                 sleep(started.elapsed() * u32::from(!waiting.is_empty())).await;
             }
         }
-        self.report.written += done.len();
-        for (reason, items) in failed {
-            self.report.not_written += items.len();
-            self.row("failed", &items, true, &reason);
-        }
-        Ok(done)
+        Ok(failed)
     }
 
-    /// Sends one transaction, in which each key has its own condition. Returns its revision, and for each key whether it is as wanted.
-    async fn send(&mut self, batch: &[Write]) -> anyhow::Result<(i64, Vec<bool>)> {
+    /// Sends one transaction, in which each key has its own condition. Returns for each key whether it is as wanted.
+    async fn send(&mut self, batch: &[Write]) -> anyhow::Result<Vec<bool>> {
         let nested = |success| TxnRequest { success, ..TxnRequest::default() };
         let operation = |request| RequestOp { request: Some(Request::RequestTxn(request)) };
         let group = |writes: &[Write]| {
@@ -492,7 +556,7 @@ impl Undo<'_> {
             *is_written = self.cluster.get(write.key.clone(), 0).await?.as_ref().map(content)
                 == write.pair.as_ref().map(content);
         }
-        Ok((revision, outcomes))
+        Ok(outcomes)
     }
 }
 

@@ -49,8 +49,8 @@ impl Drop for Process {
 }
 
 /// A member, a bucket, and a folder for other files.
-struct Setup {
-    member: Member,
+pub struct Setup {
+    pub member: Member,
     client: Client,
     folder: TempDir,
     /// The program and the address of the S3 server.
@@ -65,7 +65,7 @@ impl Setup {
         Self::of(MemberBuilder::new(subject()).start().await)
     }
 
-    fn of(member: Member) -> Self {
+    pub fn of(member: Member) -> Self {
         let s3 = std::env::var_os("METASTORE_TEST_S3")
             .map(|program| (program.into(), format!("127.0.0.1:{}", free_port())));
         let folder = tempfile::tempdir().unwrap();
@@ -187,7 +187,7 @@ impl Setup {
     }
 
     /// Starts a keeper. One with the same name has the same spool.
-    fn keep(&self, name: &str, flags: &[&str]) -> Keeper {
+    pub fn keep(&self, name: &str, flags: &[&str]) -> Keeper {
         let (address, log) =
             (format!("127.0.0.1:{}", free_port()), self.path(&format!("{name}.log")));
         let mut command = self.command(&[
@@ -208,7 +208,7 @@ impl Setup {
     }
 
     /// Waits until the newest timeline has a snapshot and ends with this revision. Returns the status.
-    async fn until_kept(&self, revision: i64) -> Value {
+    pub async fn until_kept(&self, revision: i64) -> Value {
         eventually(&format!("revision {revision} is kept"), LIMIT, || async {
             let status = self.status()?;
             let newest = status["timelines"].as_array().unwrap().last().unwrap();
@@ -220,7 +220,7 @@ impl Setup {
         .await
     }
 
-    async fn put(&self, key: &str, value: &str) -> i64 {
+    pub async fn put(&self, key: &str, value: &str) -> i64 {
         self.put_leased(key, value, 0).await
     }
 
@@ -244,7 +244,7 @@ impl Setup {
         self.client.lease.clone().lease_revoke(pb::LeaseRevokeRequest { id }).await.unwrap();
     }
 
-    async fn delete_prefix(&self, prefix: &str) -> i64 {
+    pub async fn delete_prefix(&self, prefix: &str) -> i64 {
         let (key, range_end) =
             (prefix.to_owned().into(), metastore_revision_model::prefix_end(prefix.as_bytes()));
         let request = pb::DeleteRangeRequest { key, range_end, prev_kv: false };
@@ -265,19 +265,19 @@ impl Setup {
     }
 
     /// Writes one more revision, and compacts all before it.
-    async fn forget(&self) -> i64 {
+    pub async fn forget(&self) -> i64 {
         let revision = self.put("clock", "tick").await;
         self.compact(revision).await;
         revision
     }
 
-    async fn keys(&self, prefix: &str) -> Keys {
+    pub async fn keys(&self, prefix: &str) -> Keys {
         keys_at(&self.client, prefix, 0).await
     }
 }
 
 /// The value and the lease of each key.
-type Keys = BTreeMap<String, (String, i64)>;
+pub type Keys = BTreeMap<String, (String, i64)>;
 
 async fn keys_at(client: &Client, prefix: &str, revision: i64) -> Keys {
     let (key, range_end) =
@@ -339,7 +339,7 @@ async fn restored_by_us(file: &str) -> Member {
 }
 
 /// A running `keep`. If the test fails, its log is shown.
-struct Keeper {
+pub struct Keeper {
     process: Process,
     address: String,
     log: String,

@@ -22,6 +22,8 @@ use tempfile::TempDir;
 
 use crate::process::disk::SmallDisk;
 
+use crate::history::Setup;
+
 /// A browser needs seconds to start on a busy machine.
 const TEST_LIMIT: Duration = Duration::from_secs(120);
 /// Time limit for the effect of a click.
@@ -1067,6 +1069,44 @@ async fn the_overview_says_that_a_new_member_has_not_started() {
         let learner = pb::MemberAddRequest { peer_ur_ls: peer_urls, is_learner: true };
         member.client().cluster.member_add(learner).await.unwrap();
         page.shows("The new member on 127.0.0.9 has not started yet.").await;
+        page.close().await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs programs of others"]
+async fn a_keeper_adds_its_lag_old_versions_and_undo() {
+    if !has_browser() {
+        return;
+    }
+    within(TEST_LIMIT, async {
+        let setup = Setup::of(member(&[]).await);
+        let keeper = setup.keep("keeper", &[]);
+        setup.until_kept(1).await;
+        for value in ["red", "green", "blue"] {
+            setup.put("app/colour", value).await;
+        }
+        setup.until_kept(setup.delete_prefix("app/").await).await;
+        setup.until_kept(setup.forget().await).await;
+        let page = Page::open(&setup.member.endpoint()).await;
+        page.shows("s behind").await;
+
+        page.go("#/keys?key=app/colour").await;
+        page.shows("This key is deleted.").await;
+        page.returns("return document.querySelectorAll('ol.history > li').length", 3.into()).await;
+        page.click("Undo").await;
+        page.shows("app/colour was deleted at").await;
+        page.assert_accessible().await;
+        page.answer(&[]).await;
+        page.shows("version 1").await;
+        assert_eq!(setup.keys("app/").await["app/colour"].0, "blue");
+
+        page.go("#/keys?key=app/never").await;
+        page.shows("There is no such key.").await;
+        drop(keeper);
+        page.go("#/keys?key=app/other").await;
+        page.shows("no keeper of the history is connected").await;
         page.close().await;
     })
     .await;

@@ -17,6 +17,8 @@ use tokio_util::io::{StreamReader, SyncIoBridge};
 pub const COMPRESSED: &str = ".zst";
 /// The end of the name of an encrypted artifact.
 pub const ENCRYPTED: &str = ".age";
+/// The error for an artifact that none of the given keys opens.
+pub const OTHER_KEY: &str = "the artifact is encrypted with another key";
 /// Bytes that are read at once.
 const BUFFER_BYTES: usize = 1 << 20;
 
@@ -113,9 +115,7 @@ pub fn read(
     };
     let identities = identities(key)?.into_identities()?;
     let identities = identities.iter().map(|identity| identity.as_ref() as _);
-    let plain = Decryptor::new_buffered(artifact)?
-        .decrypt(identities)
-        .context("the artifact is encrypted with another key")?;
+    let plain = Decryptor::new_buffered(artifact)?.decrypt(identities).context(OTHER_KEY)?;
     Ok(decompress(BufReader::new(plain), name, snapshot)?)
 }
 

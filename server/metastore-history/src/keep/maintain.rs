@@ -1,5 +1,6 @@
 //! The rare work on a history: takes snapshots, joins small files, and deletes old ones.
 
+use std::fs::File;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
@@ -12,7 +13,7 @@ use super::progress::{GONE_INTERVALS, Keeper, SEEN_INTERVALS};
 use crate::bucket::{Bucket, Unreadable};
 use crate::cluster::CALLS_AT_ONCE;
 use crate::format::History;
-use crate::snapshot::{Snapshot, scratch_file};
+use crate::snapshot::{Snapshot, path_of, scratch_file};
 use crate::status::Status;
 use crate::text::{milliseconds, now_ms};
 use crate::timeline::Timeline;
@@ -34,23 +35,27 @@ const TIDY: &str = "join and delete files";
 pub async fn run(keeper: &Keeper) {
     let intervals_ms = |count: u32| milliseconds(keeper.interval * count);
     let mut listed: Option<(Timeline, u64)> = None;
-    let (mut next_check_ms, mut next_tidy_ms, mut failures) = (0, 0, 0);
+    let (mut next_check_ms, mut next_tidy_ms, mut failures, mut known) = (0, 0, 0, (0, 0));
     let mut due_since_ms = None;
     loop {
         sleep(TICK).await;
-        let (stored, is_spare) = {
+        let (stored, is_spare, begun) = {
             let progress = keeper.progress.lock();
-            (progress.stored, progress.is_spare)
+            (progress.stored, progress.is_spare, progress.timelines_begun)
         };
         let Some((number, end)) = stored else { continue };
-        let is_new = listed.as_ref().is_some_and(|(timeline, _)| timeline.number != number);
+        let is_new = std::mem::replace(&mut known, (number, begun)) != (number, begun);
         if now_ms() < next_check_ms && !is_new {
             continue;
         }
         listed.take_if(|_| is_new);
 
         let snapshot = async {
-            let users_version = keeper.cluster.users_version().await?;
+            let access_version = format!(
+                "{}-{}",
+                keeper.cluster.users_version().await?,
+                keeper.bucket.keys_version()
+            );
             let is_due = |(timeline, uploaded_bytes): &(Timeline, u64)| {
                 let newer_bytes = keeper.progress.lock().uploaded_bytes - uploaded_bytes;
                 is_snapshot_due(
@@ -58,7 +63,7 @@ pub async fn run(keeper: &Keeper) {
                     timeline,
                     end.position.revision,
                     newer_bytes,
-                    &users_version,
+                    &access_version,
                 )
             };
             // The other keeper may have taken it.
@@ -70,7 +75,13 @@ pub async fn run(keeper: &Keeper) {
             } else if !is_spare
                 || now_ms() - *due_since_ms.get_or_insert(now_ms()) > intervals_ms(SPARE_INTERVALS)
             {
-                take_snapshot(keeper, number, &users_version).await?;
+                take_snapshot(
+                    keeper,
+                    number,
+                    listed.as_ref().map_or(0, |(timeline, _)| timeline.oldest_revision()),
+                    &access_version,
+                )
+                .await?;
                 listed = Some(list(keeper, number).await?);
             }
             anyhow::Ok(())
@@ -115,25 +126,31 @@ fn is_snapshot_due(
     timeline: &Timeline,
     revision: i64,
     newer_bytes: u64,
-    users_version: &str,
+    access_version: &str,
 ) -> bool {
     let Some(last) = timeline.snapshots.last() else { return true };
     let later = timeline.changes.iter().filter(|file| file.first_revision > last.revision);
     let bytes = later.map(|file| file.bytes).sum::<u64>() + newer_bytes;
     let joins = if bytes >= last.bytes * CHANGES_PER_SNAPSHOT { 1 } else { JOINS_PER_SNAPSHOT };
-    // Only a snapshot has the hashes of passwords.
-    last.users_version != users_version
+    // Only a snapshot has the hashes of passwords. After a change of keys, the old ones must not be needed for ever.
+    last.access_version != access_version
         || revision > last.revision
             && now_ms() - last.time_ms >= milliseconds(keeper.join_interval * joins)
 }
 
-async fn take_snapshot(keeper: &Keeper, timeline: u32, users_version: &str) -> anyhow::Result<()> {
+async fn take_snapshot(
+    keeper: &Keeper,
+    timeline: u32,
+    oldest_revision: i64,
+    access_version: &str,
+) -> anyhow::Result<()> {
     let Keeper { bucket, cluster, spool, .. } = keeper;
     let file = scratch_file(&spool.folder)?;
-    cluster.save_snapshot(file.as_file()).await?;
+    cluster.save_snapshot(&file).await?;
     let time_ms = now_ms();
     // A snapshot is newer than any revision that was asked for before it, so only the file has its revision.
-    let revision = tokio::task::block_in_place(|| Snapshot::open(file.path()))?.revision;
+    let revision = tokio::task::block_in_place(|| Snapshot::open(&path_of(&file)))?.revision;
+    ensure!(revision >= oldest_revision, "the member is behind the start of the timeline");
     // The cluster may have been restored. While the bucket is away, only the waiting files have a revision that is not compacted.
     let stored = keeper.progress.lock().stored.filter(|(number, _)| *number == timeline);
     let is_same_history = match stored {
@@ -141,9 +158,14 @@ async fn take_snapshot(keeper: &Keeper, timeline: u32, users_version: &str) -> a
         None => false,
     };
     ensure!(is_same_history, "the cluster does not have the end of timeline {timeline}");
-    let name = bucket.snapshot_name(timeline, revision, time_ms, users_version)?;
-    let (bytes, _) =
-        artifact::upload(bucket.store.clone(), name, bucket.key.clone(), file.reopen()?).await?;
+    let name = bucket.snapshot_name(timeline, revision, time_ms, access_version)?;
+    let (bytes, _) = artifact::upload(
+        bucket.store.clone(),
+        name,
+        bucket.key.clone(),
+        File::open(path_of(&file))?,
+    )
+    .await?;
     tracing::info!(timeline, revision, bytes, "kept a snapshot");
     Ok(())
 }
@@ -154,11 +176,13 @@ async fn tidy(keeper: &Keeper) -> anyhow::Result<()> {
     // A spare looks for the newest files by their names.
     let before_ms =
         now_ms() - milliseconds((keeper.interval * 2 * GONE_INTERVALS).min(keeper.join_interval));
+    let mut joined = Ok(());
     for timeline in &timelines {
-        join(timeline, before_ms).await?;
+        joined = joined.and(join(timeline, before_ms).await);
     }
     let cutoff_ms = now_ms().saturating_sub(milliseconds(keeper.retention));
-    delete(&keeper.bucket, expired(&Timeline::all(&keeper.bucket).await?, cutoff_ms)).await
+    delete(&keeper.bucket, expired(&Timeline::all(&keeper.bucket).await?, cutoff_ms)).await?;
+    joined
 }
 
 /// Deletes files, the earlier ones first. With Object Lock that fails, and is tried again in an hour.
@@ -179,14 +203,22 @@ async fn join(timeline: &Timeline, before_ms: i64) -> anyhow::Result<()> {
         .filter(|file| !file.is_joined)
         .take_while(|file| file.written_ms < before_ms)
         .collect();
-    let mut end = 0;
-    if let Some(last) = timeline.changes.iter().rfind(|file| file.is_joined && !small.is_empty()) {
-        end = readable(bucket, &last.name).await?.map_or(0, |history| history.last_revision());
+    // The revision before the last joined file, and its last one.
+    let (mut start, mut end) = (0, 0);
+    if let Some(last) = timeline.changes.iter().rfind(|file| file.is_joined && !small.is_empty())
+        && let Some(last) = readable(bucket, &last.name).await?
+    {
+        (start, end) = (last.follows.revision, last.last_revision());
     }
     let (mut joined, mut bytes, mut names): (Option<History>, _, _) = (None, 0, Vec::new());
     for file in small {
         let Some(mut history) = readable(bucket, &file.name).await? else { continue };
+        // It may fill a gap between joined files, and then stays until the retention ends.
+        let is_covered = history.follows.revision >= start;
         if history.last_revision() > end {
+            if history.follows.revision > end {
+                start = history.follows.revision;
+            }
             history.drop_until(end);
             if joined
                 .as_ref()
@@ -201,7 +233,7 @@ async fn join(timeline: &Timeline, before_ms: i64) -> anyhow::Result<()> {
                 None => joined = Some(history),
             }
         }
-        names.push(file.name.clone());
+        names.extend(is_covered.then(|| file.name.clone()));
     }
     replace(timeline, joined, names).await
 }

@@ -26,6 +26,7 @@ pub struct Keeper {
     /// Time between two joins of small files, and the least time between two snapshots for many changes.
     pub join_interval: Duration,
     pub retention: Duration,
+    pub kubernetes_prefix: String,
     pub started_ms: i64,
     pub progress: Mutex<Progress>,
 }
@@ -39,6 +40,8 @@ pub struct Progress {
     pub is_spare: bool,
     /// Of all files of changes that this process has written.
     pub uploaded_bytes: u64,
+    /// By this process. After its bucket was emptied, a new one can have the number of the old one.
+    pub timelines_begun: u32,
     /// From the last list of the bucket.
     pub listed: Status,
     /// The present fault of each task.
@@ -51,7 +54,7 @@ impl Keeper {
         if let Some((_, end)) = &mut self.progress.lock().stored
             && end.position == position
         {
-            end.complete_ms = end.complete_ms.max(time_ms);
+            end.complete_ms = crate::text::later(end.complete_ms, time_ms);
         }
     }
 

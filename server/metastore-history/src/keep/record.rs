@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use super::progress::{Keeper, SEEN_INTERVALS};
 use crate::cluster::CALLS_AT_ONCE;
 use crate::format::{Changes, Event, History, Lease};
-use crate::text::{milliseconds, now_ms};
+use crate::text::{later, milliseconds, now_ms};
 use crate::timeline::End;
 
 /// A file ends early at this size.
@@ -119,7 +119,7 @@ impl Recorder<'_> {
                     let events = events?;
                     ensure_dense(file.last_revision(), &events)?;
                     self.bytes += events.iter().map(Message::encoded_len).sum::<usize>();
-                    until_ms = now_ms().max(until_ms).max(file.complete_ms);
+                    until_ms = later(now_ms(), later(until_ms, file.complete_ms));
                     match file.changes.last_mut().filter(|last| last.until_ms == until_ms) {
                         Some(last) => last.events.extend(events),
                         None => file.changes.push(Changes { after_ms: file.complete_ms, until_ms, events }),
@@ -153,7 +153,7 @@ impl Recorder<'_> {
                 && revision <= file.last_revision()
             {
                 unconfirmed.pop_front();
-                file.complete_ms = file.complete_ms.max(asked_ms);
+                file.complete_ms = later(file.complete_ms, asked_ms);
                 if revision <= file.follows.revision {
                     self.keeper.confirm(file.follows, asked_ms);
                 }

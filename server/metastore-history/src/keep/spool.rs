@@ -12,8 +12,6 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::snapshot::SCRATCH_PREFIX;
-
 const PREFIX: &str = "waiting-";
 
 /// A file that waits.
@@ -28,6 +26,8 @@ pub struct Waiting {
 /// The queue of waiting files.
 pub struct Spool {
     pub folder: PathBuf,
+    /// Tells keepers apart, and stays when one starts again.
+    pub id: u32,
     bytes_max: u64,
     files: Mutex<VecDeque<Waiting>>,
     added: Notify,
@@ -40,15 +40,16 @@ impl Spool {
         let cannot =
             || format!("cannot use the folder {}; give another --spool-dir", folder.display());
         DirBuilder::new().recursive(true).mode(0o700).create(folder).with_context(cannot)?;
-        let lock = File::create(folder.join("lock")).with_context(cannot)?;
+        let path = folder.join("lock");
+        let lock = File::options().create(true).append(true).open(&path).with_context(cannot)?;
         lock.try_lock().context("another keeper uses it").with_context(cannot)?;
+        let id = fs::read_to_string(&path)?.parse().unwrap_or_else(|_| rand::random::<u32>());
+        fs::write(&path, id.to_string()).with_context(cannot)?;
         let mut files = Vec::new();
         for entry in fs::read_dir(folder).with_context(cannot)? {
             let entry = entry?;
             let name = entry.file_name().to_string_lossy().into_owned();
-            if name.starts_with(SCRATCH_PREFIX) {
-                fs::remove_file(entry.path())?;
-            } else if let Some(rest) = name.strip_prefix(PREFIX)
+            if let Some(rest) = name.strip_prefix(PREFIX)
                 && let Some(Ok(number)) = rest.split('.').next().map(str::parse)
             {
                 files.push(Waiting {
@@ -61,7 +62,14 @@ impl Spool {
         }
         files.sort_by_key(|file| file.number);
         let files = Mutex::new(files.into());
-        Ok(Self { folder: folder.to_owned(), bytes_max, files, added: Notify::new(), _lock: lock })
+        Ok(Self {
+            folder: folder.to_owned(),
+            id,
+            bytes_max,
+            files,
+            added: Notify::new(),
+            _lock: lock,
+        })
     }
 
     pub fn bytes(&self) -> u64 {

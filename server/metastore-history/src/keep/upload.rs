@@ -7,14 +7,15 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
+use metastore_object_stores::artifact::OTHER_KEY;
 use metastore_revision_model::KeyRange;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::progress::{GONE_INTERVALS, Keeper, SEEN_INTERVALS};
 use crate::bucket::{Begin, Seen, Unreadable};
-use crate::format::History;
-use crate::text::{milliseconds, now_ms};
-use crate::timeline::{End, Timeline};
+use crate::format::{History, Position};
+use crate::text::{later, milliseconds, now_ms};
+use crate::timeline::{Damage, End, Timeline};
 
 /// A spare writes a file only when it has waited for this many intervals.
 const SPARE_INTERVALS: u32 = 3;
@@ -35,7 +36,8 @@ struct Newest {
 /// The task that uploads.
 pub struct Uploader<'a> {
     keeper: &'a Keeper,
-    id: u32,
+    /// The last file of another keeper that was read.
+    other: Option<History>,
     /// `None`: the bucket must be listed.
     newest: Option<Newest>,
     /// When the last file was done. A keeper that has slept lists the bucket again: the files behind its end may have been joined.
@@ -48,7 +50,7 @@ impl<'a> Uploader<'a> {
     pub fn new(keeper: &'a Keeper) -> Self {
         Self {
             keeper,
-            id: rand::random(),
+            other: None,
             newest: None,
             done_ms: now_ms(),
             seen_ms: 0,
@@ -68,14 +70,16 @@ impl<'a> Uploader<'a> {
     async fn list(&mut self) -> anyhow::Result<Newest> {
         let bucket = &self.keeper.bucket;
         let number = bucket.timeline_numbers().await?.pop().unwrap_or(0);
-        let end = match Timeline::open(bucket, number).await? {
-            None if number == 0 => Err(String::new()),
-            None => Err(format!("timeline {number} has no readable timeline.json")),
-            Some(timeline) => match timeline.end().await {
-                Err(error) if error.is::<Unreadable>() => Err(format!("the keeper {error}")),
-                end => Ok(end?),
+        let end = match (bucket.begin(number).await?, Timeline::open(bucket, number).await?) {
+            (Some(_), Some(timeline)) => match timeline.end().await? {
+                // Its name is taken. Missing files can be written again.
+                (_, Some(damage @ Damage::Unreadable { .. })) => Err(damage.to_string()),
+                (end, _) => Ok(end),
             },
+            _ if number == 0 => Err(String::new()),
+            _ => Err(format!("timeline {number} has no readable timeline.json")),
         };
+        self.other = None;
         Ok(self.newest.insert(Newest { number, end }).clone())
     }
 
@@ -95,7 +99,10 @@ impl<'a> Uploader<'a> {
                     let stored = waiting.name.ends_with(&bucket.extension()).then_some(stored);
                     self.upload(file, stored).await
                 }
-                Err(error) if error.is::<Unreadable>() => {
+                // With the right key it is still good.
+                Err(error)
+                    if error.is::<Unreadable>() && !error.to_string().contains(OTHER_KEY) =>
+                {
                     tracing::warn!(%error, "skipping a waiting file");
                     Ok(None)
                 }
@@ -142,8 +149,8 @@ impl<'a> Uploader<'a> {
                 let revision = end.position.revision;
                 let continues = file.position(revision) == Some(end.position);
                 let is_passed = !file.is_restart
-                    && file.follows.cluster_id == end.position.cluster_id
-                    && file.last_revision() < revision;
+                    && file.last_revision() < revision
+                    && self.bucket_has(number, file.end()).await?;
                 if continues && file.last_revision() > revision {
                     if file.follows.revision < revision {
                         file.drop_until(revision);
@@ -155,7 +162,7 @@ impl<'a> Uploader<'a> {
                     continue;
                 }
                 if continues || is_passed {
-                    let end = End { complete_ms: end.complete_ms.max(file.complete_ms), ..end };
+                    let end = End { complete_ms: later(end.complete_ms, file.complete_ms), ..end };
                     self.note_stored(number, end, file.changes.is_empty()).await?;
                     return Ok(None);
                 }
@@ -170,11 +177,9 @@ impl<'a> Uploader<'a> {
                 Ok(end) => self.reason(end, &file).await?,
                 Err(reason) => reason,
             };
-            self.ensure_alone(
-                number,
-                "its history is not that of this cluster; give each cluster its own --to",
-            )
-            .await?;
+            let problem =
+                format!("{reason}; if that keeper still runs, give each cluster its own --to");
+            self.ensure_alone(number, &problem).await?;
             let time_ms = file.changes.first().map_or(file.complete_ms, |first| first.after_ms);
             let begin = Begin { position: file.follows, time_ms, reason };
             let is_created = bucket.create_timeline(number + 1, &begin).await?;
@@ -189,9 +194,22 @@ impl<'a> Uploader<'a> {
                     "a new timeline begins after a hole"
                 ),
             }
-            self.keeper.progress.lock().is_spare = !is_created;
-            self.newest = None;
+            let mut progress = self.keeper.progress.lock();
+            (progress.is_spare, progress.stored) = (!is_created, None);
+            progress.timelines_begun += 1;
+            (self.newest, self.seen_ms) = (None, 0);
         }
+    }
+
+    /// Whether a timeline has a position. Two clusters can have the same id and revisions.
+    async fn bucket_has(&mut self, timeline: u32, position: Position) -> anyhow::Result<bool> {
+        let kept = |file: &Option<History>| file.as_ref()?.position(position.revision);
+        if kept(&self.other).is_none()
+            && let Some(timeline) = Timeline::open(&self.keeper.bucket, timeline).await?
+        {
+            self.other = timeline.file_with(position.revision).await?;
+        }
+        Ok(kept(&self.other) == Some(position))
     }
 
     /// Writes a file behind the end of a timeline, unless another keeper has written one there. Returns the new end.
@@ -225,30 +243,39 @@ impl<'a> Uploader<'a> {
             written.last_revision() > file.follows.revision,
             "{name} has other revisions than its name"
         );
-        Ok(End { position: written.end(), complete_ms: written.complete_ms })
+        let end = End { position: written.end(), complete_ms: written.complete_ms };
+        self.other = other;
+        Ok(end)
     }
 
     /// Publishes the end, and writes it into `seen.json` now and then.
     async fn note_stored(&mut self, timeline: u32, end: End, is_idle: bool) -> anyhow::Result<()> {
         if is_idle || now_ms() - self.seen_ms >= self.intervals_ms(SEEN_INTERVALS) {
-            let seen =
-                Seen { revision: end.position.revision, time_ms: end.complete_ms, keeper: self.id };
+            let Keeper { bucket, spool, .. } = self.keeper;
+            let is_newest = bucket.begin(timeline).await?.is_some()
+                && bucket.begin(timeline + 1).await?.is_none();
+            anyhow::ensure!(
+                is_newest,
+                "timeline {timeline} has gone, or another keeper has begun the next one"
+            );
             // A keeper that uploads old files must not move the end back.
-            let newer = self
-                .keeper
-                .bucket
-                .seen(timeline)
-                .await?
-                .filter(|found| found.time_ms > seen.time_ms);
-            if newer.is_none() {
-                self.keeper.bucket.write_seen(timeline, seen).await?;
-            }
+            let is_newer = |found: &Seen| later(found.time_ms, end.complete_ms) != end.complete_ms;
+            let newer = bucket.seen(timeline).await?.filter(is_newer);
+            let (revision, time_ms) = newer
+                .map_or((end.position.revision, end.complete_ms), |newer| {
+                    (newer.revision, newer.time_ms)
+                });
+            let expires_ms = now_ms() + self.intervals_ms(GONE_INTERVALS);
+            bucket
+                .write_seen(timeline, Seen { revision, time_ms, keeper: spool.id, expires_ms })
+                .await?;
             self.seen_ms = now_ms();
         }
         self.newest = Some(Newest { number: timeline, end: Ok(end) });
         let stored = &mut self.keeper.progress.lock().stored;
         let confirmed_ms = stored.map_or(0, |(_, before)| before.complete_ms);
-        *stored = Some((timeline, End { complete_ms: end.complete_ms.max(confirmed_ms), ..end }));
+        *stored =
+            Some((timeline, End { complete_ms: later(end.complete_ms, confirmed_ms), ..end }));
         Ok(())
     }
 
@@ -262,14 +289,12 @@ impl<'a> Uploader<'a> {
 
     /// Fails while another keeper writes into a timeline.
     async fn ensure_alone(&self, timeline: u32, problem: &str) -> anyhow::Result<()> {
-        let gone_ms = self.intervals_ms(GONE_INTERVALS);
         if let Some(seen) = self.keeper.bucket.seen(timeline).await?
-            && seen.keeper != self.id
-            && now_ms() - seen.time_ms < gone_ms
+            && seen.keeper != self.keeper.spool.id
+            && now_ms() < seen.expires_ms
         {
             bail!(
-                "another keeper has written here in the last {} s: {problem}. The changes wait on disk",
-                gone_ms / 1000
+                "the changes wait on disk, because another keeper has written here a moment ago: {problem}"
             );
         }
         Ok(())

@@ -237,7 +237,13 @@ async fn a_full_spool_keeps_what_waits() {
         let keeper = setup.kept(&["--spool-bytes=1"]).await;
         setup.take_bucket_away();
         let (writer, _) = writer(setup.client.clone());
-        keeper.until_logged("reached --spool-bytes").await;
+        eventually("the spool is full", LIMIT, || async {
+            let error = keeper.status()["error"].to_string();
+            (error.contains("write to the bucket") && error.contains("--spool-bytes"))
+                .then_some(())
+                .ok_or(error)
+        })
+        .await;
         assert_eq!(fs::read_dir(setup.path("keeper")).unwrap().count(), 2, "one file and the lock");
         writer.abort();
         setup.put("last", "").await;
@@ -468,6 +474,130 @@ async fn the_history_outlives_its_member_and_all_members() {
             (pair.mod_revision, pair.version),
             (revision, revision - pair.create_revision + 1)
         );
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_member_reports_the_lag_and_looks_keys_up_for_the_web_ui() {
+    within(async {
+        let mut cluster = metastore_tests::Cluster::start(Program::MetaStore, 3).await;
+        let setup = Setup::of(cluster.members.pop().unwrap());
+        // It is not among the keeper's endpoints.
+        let other = cluster.members[0].address();
+        let get = |path: &str| {
+            serde_json::from_str::<Value>(&metastore_tests::http::get(&other, path).text()).unwrap()
+        };
+        assert_eq!(get("/recent.json?seconds=0")["history"], Value::Null);
+        let _keeper = setup.kept(&[]).await;
+        let lease = setup.grant(600).await;
+        setup.put("a", "1").await;
+        let last = setup.put_leased("a", "2", lease).await;
+        setup.revoke(lease).await;
+        setup.until_kept(last + 1).await;
+        setup.until_kept(setup.forget().await).await;
+
+        let plan = eventually("the keeper serves this member", LIMIT, || async {
+            Some(get("/history.json?key=a"))
+                .filter(|plan| plan["deleted_revision"] == last + 1)
+                .ok_or(String::new())
+        })
+        .await;
+        assert_has(plan["plan"].as_str().unwrap(), "their leases have ended");
+        assert_eq!(plan["can_undo"], false);
+        let older = get(&format!("/history.json?key=a&before={last}"));
+        assert!(
+            older["versions"][0]["value"] == "MQ==" && older["versions"][0]["time_ms"].is_i64(),
+            "{older}"
+        );
+        assert!(get("/recent.json?seconds=0")["history"]["lag_seconds"].as_f64().unwrap() < 30.0);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_undo_from_another_cluster_s_history_is_taken_back_without_it() {
+    within(async {
+        let setup = Setup::new().await;
+        let _keeper = setup.kept(&[]).await;
+        for value in ["1", "2", "3"] {
+            setup.put_kept("a/theirs", value).await;
+        }
+        let other = Setup::new().await;
+        other.put("a/mine", "").await;
+        let (before, endpoints) =
+            (other.keys("a/").await, format!("--endpoints={}", other.member.endpoint()));
+        let done = setup.run(&["undo", "prefix=a/", &setup.from(), "--at=4", "--yes", &endpoints]);
+        assert_has(&done, "this cluster does not continue the history");
+        let (_, back) =
+            done.trim_end().split_once("take it back with: metastore-history ").unwrap();
+        setup.run(&back.split(' ').chain(["--yes"]).collect::<Vec<_>>());
+        assert_eq!(other.keys("a/").await, before);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn damage_at_the_end_is_named_and_an_emptied_bucket_is_filled_anew() {
+    within(async {
+        let setup = Setup::new().await;
+        let keeper = setup.kept(&[]).await;
+        for value in ["2", "3"] {
+            setup.put_kept("a", value).await;
+        }
+        let seen = setup.path("buckets/bucket/history/000001/seen.json");
+        eventually("seen.json has the end", LIMIT, || async {
+            fs::read_to_string(&seen).unwrap().find("\"revision\":3").ok_or(String::new())
+        })
+        .await;
+        keeper.stop();
+        let (last, export) = (
+            setup.files("000001/changes").pop().unwrap(),
+            ["export", &setup.from(), &setup.path("export.db")].map(str::to_owned),
+        );
+        let export = export.each_ref().map(String::as_str);
+        fs::write(&last, "damaged").unwrap();
+        setup.refuses(&export, "only up to revision 2: cannot read");
+        fs::remove_file(&last).unwrap();
+        setup.refuses(&export, "the files up to revision 3 are missing");
+        assert_eq!(setup.exported("2"), Ok(2));
+
+        let _keeper = setup.kept(&[]).await;
+        assert_eq!(setup.exported("3"), Ok(3));
+        while fs::remove_dir_all(setup.path("buckets/bucket/history/000001")).is_err() {}
+        let revision = setup.put("a", "4").await.to_string();
+        eventually("the history begins again", LIMIT, || async { setup.exported(&revision) }).await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_wrong_key_loses_no_waiting_file_and_a_new_key_gets_a_snapshot() {
+    within(async {
+        let mut setup = Setup::new().await;
+        setup.encrypt(0);
+        let keeper = setup.kept(&[]).await;
+        setup.take_bucket_away();
+        setup.put("a", "").await;
+        let revision = setup.put("a", "").await;
+        let waiting = || fs::read_dir(setup.path("keeper")).unwrap().count();
+        let before = waiting();
+        eventually("the changes wait", LIMIT, || async {
+            (waiting() > before + 1).then_some(()).ok_or(String::new())
+        })
+        .await;
+        drop(keeper);
+        setup.compact(revision).await;
+        setup.bring_bucket_back();
+        setup.encrypt(1);
+        setup.keep("keeper", &[]).until_logged("another key").await;
+
+        fs::write(setup.path("age.key"), AGE_KEYS.join("\n")).unwrap();
+        let _keeper = setup.keep("keeper", &[]);
+        setup.assert_all_kept().await;
+        setup.encrypt(1);
+        let newest = setup.put("a", "").await.to_string();
+        eventually("the new key is enough", LIMIT, || async { setup.exported(&newest) }).await;
     })
     .await;
 }
