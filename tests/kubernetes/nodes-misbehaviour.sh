@@ -74,9 +74,11 @@ a_node_is_cut_off() {
     ip link set "$link" up
 }
 no_pod_fits_the_quota() {
+    local pod
+    pod=$(pod_of "$1")
     kubectl patch resourcequota strict --type=merge -p '{"spec": {"hard": {"pods": "1"}}}'
     kubectl wait --for=jsonpath='{.status.hard.pods}'=1 resourcequota/strict --timeout="${limit_seconds}s"
-    kubectl delete pod "$(pod_of "$1")" --wait=false --ignore-not-found
+    kubectl delete pod "$pod" --wait=false --ignore-not-found
     sleep "$2"
     kubectl patch resourcequota strict --type=merge -p '{"spec": {"hard": {"pods": "20"}}}'
 }
