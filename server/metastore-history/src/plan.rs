@@ -84,6 +84,22 @@ pub struct Write {
     pub may_have_owner: bool,
 }
 
+impl Write {
+    /// Returns the change or the deletion of one object, outside a plan.
+    pub fn alone(object: &Object, present: &KeyValue, pair: Option<KeyValue>) -> Self {
+        Self {
+            key: present.key.clone(),
+            item: Item { kind: object.kind.clone(), name: printable(object.name.name.as_bytes()) },
+            action: if pair.is_some() { Action::Change } else { Action::Delete },
+            present_revision: present.mod_revision,
+            pair,
+            wave: 0,
+            family: present.key.clone(),
+            may_have_owner: false,
+        }
+    }
+}
+
 /// The plan of an undo.
 #[derive(Default)]
 pub struct Plan {

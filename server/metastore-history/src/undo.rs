@@ -324,6 +324,7 @@ impl Undo<'_> {
         for tries in 1.. {
             if let Some(root) = marked_root {
                 self.until_pass_has_ended(past, root).await?;
+                self.delete_stalled_replica_sets(past).await?;
                 let missing = self.missing(past).await?.0.writes;
                 let keys: BTreeSet<_> = missing.iter().map(|write| write.key.clone()).collect();
                 writes.retain(|write| write.action != Action::Create && !keys.contains(&write.key));
@@ -396,6 +397,44 @@ impl Undo<'_> {
         Ok(())
     }
 
+    /// Deletes the ReplicaSets that have lost Pods under the mark, so that they come back with the other objects. Their controller
+    /// was refused the new Pods, and waits for them until it sees the ReplicaSet go.
+    async fn delete_stalled_replica_sets(&mut self, past: &Past) -> anyhow::Result<()> {
+        let registry = &self.selection.registry;
+        let (_, present) = self.missing(past).await?;
+        let mut stalled = BTreeMap::new();
+        for pod in past
+            .state
+            .values()
+            .filter(|pair| present.get(&pair.key).is_none_or(|now| registry.is_marked(now)))
+        {
+            let Some(pod) =
+                registry.object(&pod.key, &pod.value).filter(|pod| pod.name.resource == "pods")
+            else {
+                continue;
+            };
+            for owner in pod.owners() {
+                let key = registry.key(
+                    "replicasets",
+                    &format!("{}/{}", pod.name.namespace.unwrap_or_default(), owner.name),
+                );
+                if let (Some(then), Some(now)) = (past.state.get(&key), present.get(&key))
+                    && !registry.is_marked(then)
+                    && let Some(set) = registry
+                        .object(&key, &now.value)
+                        .filter(|set| set.uid() == Some(&owner.uid))
+                    && !self.flags.choices.without.iter().any(|named| set.is_called(named))
+                {
+                    stalled.insert(key.clone(), Write::alone(&set, now, None));
+                }
+            }
+        }
+        for batch in Vec::from_iter(stalled.into_values()).chunks(GROUP_KEYS) {
+            self.send(batch).await?;
+        }
+        Ok(())
+    }
+
     /// Compares again, and writes the objects again that a controller has deleted. `replaced` were so in the plan.
     async fn repair(
         &mut self,
@@ -456,16 +495,7 @@ impl Undo<'_> {
         let is_lost = before.name.resource == NAMESPACES
             && before.uid() == after.uid()
             && before.spec != after.spec;
-        is_lost.then(|| Write {
-            key: root.clone(),
-            item: Item { kind: before.kind, name: before.name.name.to_owned() },
-            action: Action::Change,
-            present_revision: now.mod_revision,
-            pair: Some(then.clone()),
-            wave: 0,
-            family: root.clone(),
-            may_have_owner: false,
-        })
+        is_lost.then(|| Write::alone(&before, now, Some(then.clone())))
     }
 
     fn name_failures(&mut self, failed: Failures) {
