@@ -105,15 +105,28 @@ impl Timeline {
 
     /// Reads the last files. Returns the end of those that can be read, and the damage behind it.
     pub async fn end(&self) -> anyhow::Result<(End, Option<Damage>)> {
+        let mut found = self.end_as_listed().await?;
+        // A keeper may have joined the last files since the list, or while it was made.
+        for _ in 1..LISTINGS_MAX {
+            if !matches!(found, None | Some((_, Some(Damage::Missing { .. })))) {
+                break;
+            }
+            let (changes, _) = self.bucket.files(self.number).await?;
+            found = Self { changes, ..self.clone() }.end_as_listed().await?;
+        }
+        found.context("the last file of the history has gone; try again")
+    }
+
+    /// `None`: a listed file has gone.
+    async fn end_as_listed(&self) -> anyhow::Result<Option<(End, Option<Damage>)>> {
         let mut end = End { position: self.begin.position, complete_ms: self.begin.time_ms };
         let mut damage = None;
         // A small file can repeat a part of the last joined one.
         for is_joined in [true, false] {
             for file in self.changes.iter().rev().filter(|file| file.is_joined == is_joined) {
                 let history = match self.bucket.read(&file.name).await {
-                    Ok(history) => {
-                        history.with_context(|| format!("{} has gone; try again", file.name))?
-                    }
+                    Ok(Some(history)) => history,
+                    Ok(None) => return Ok(None),
                     Err(error) if error.is::<Unreadable>() => {
                         let is_other_key = error.to_string().contains(OTHER_KEY);
                         damage = damage.max(Some((file.first_revision, error.to_string())));
@@ -140,7 +153,7 @@ impl Timeline {
             }
             None => {}
         }
-        Ok((end, damage))
+        Ok(Some((end, damage)))
     }
 
     /// Returns the file that has a revision, or follows it.
