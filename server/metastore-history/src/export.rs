@@ -29,7 +29,7 @@ const ENDED_TTL_SECONDS: i64 = 1;
 /// The flags of `export`.
 #[derive(clap::Args)]
 pub struct Flags {
-    /// The snapshot file to write
+    /// The snapshot file to write. An existing one is replaced
     file: PathBuf,
     /// The kept history: the --to of `keep`
     #[arg(long, value_name = "LOCATION")]

@@ -46,7 +46,7 @@ pub struct Flags {
     #[arg(long, value_name = "LOCATION")]
     to: String,
     /// How far back each moment can be restored. Older files are deleted
-    #[arg(long, default_value = "720h", value_parser = text::duration, value_name = "DURATION")]
+    #[arg(long, default_value = "30d", value_parser = text::duration, value_name = "DURATION")]
     keep: Duration,
     /// Time between two uploads, at least 100ms. The loss of all members costs the changes of this time and of one upload
     #[arg(long, default_value = "5s", value_parser = interval, value_name = "DURATION")]

@@ -147,10 +147,10 @@ impl Printer<'_> {
             let (end, damage) = timeline.end().await?;
             timeline.read(after, end.position.revision, print).await?;
             eprintln!(
-                "timeline {} ends at {}, revision {}",
+                "timeline {} ends with revision {}, and is complete until {}",
                 timeline.number,
-                time(end.complete_ms),
-                end.position.revision
+                end.position.revision,
+                time(end.complete_ms)
             );
             damage.map_or(Ok(()), Err)?;
         }

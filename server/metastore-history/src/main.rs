@@ -102,6 +102,9 @@ enum Command {
         /// The kept history: the --to of `keep`
         #[arg(long, value_name = "LOCATION")]
         from: String,
+        /// Read every file of changes, to find damaged and missing ones. `export` tries a snapshot
+        #[arg(long)]
+        verify: bool,
     },
     /// Writes a moment of a kept history as a snapshot file, which metastoreutl and etcdutl restore
     Export(export::Flags),
@@ -209,7 +212,7 @@ async fn run(flags: Flags) -> anyhow::Result<()> {
     let bucket = |location: &str| {
         anyhow::Ok(Bucket { store: Location::parse(location)?.open()?, key: key.clone() })
     };
-    let Connection { endpoints, cacert, cert, key: tls_key, .. } = &flags.connection;
+    let Connection { endpoints, cacert, cert, key: tls_key, user, .. } = &flags.connection;
     let files = [
         ("cacert", cacert),
         ("cert", cert),
@@ -219,8 +222,14 @@ async fn run(flags: Flags) -> anyhow::Result<()> {
     let files = files
         .into_iter()
         .filter_map(|(flag, file)| Some(format!("--{flag}={}", file.as_ref()?.display())));
-    let repeated =
-        [format!("--endpoints={}", endpoints.join(","))].into_iter().chain(files).collect();
+    // Without its password. One from the environment stays there.
+    let user = user.as_ref().filter(|user| std::env::var("ETCDCTL_USER").as_ref() != Ok(user));
+    let user = user.and_then(|user| user.split(':').next()).map(|name| format!("--user={name}"));
+    let repeated = [format!("--endpoints={}", endpoints.join(","))]
+        .into_iter()
+        .chain(user)
+        .chain(files)
+        .collect();
     let endpoints = endpoints.clone();
     let options = flags.connection.options();
     match flags.command {
@@ -258,9 +267,11 @@ async fn run(flags: Flags) -> anyhow::Result<()> {
                 .await
         }
         Command::Keep(flags) => keep::run(flags, endpoints, options?, key).await,
-        Command::Status { from } => {
-            let status = status::Status::read(&bucket(&from)?).await?;
-            print(prints_json, &status, &status.lines().join("\n"))
+        Command::Status { from, verify } => {
+            let status = status::Status::read(&bucket(&from)?, verify).await?;
+            print(prints_json, &status, &status.lines().join("\n"))?;
+            anyhow::ensure!(status.error.is_empty(), status.error);
+            Ok(())
         }
         Command::Export(flags) => {
             let bucket = bucket(&flags.from)?;
@@ -287,8 +298,8 @@ fn main() -> ExitCode {
     let flags = Flags::parse();
     let outcome = tokio::runtime::Runtime::new().context("cannot start").and_then(|runtime| {
         let outcome = runtime.block_on(run(flags));
-        // An upload of a snapshot may still wait for the bucket.
-        runtime.shutdown_background();
+        // Threads of a keeper still use it, and end with the process.
+        std::mem::forget(runtime);
         outcome
     });
     match outcome {

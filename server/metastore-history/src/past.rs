@@ -92,15 +92,26 @@ impl Search<'_> {
                     },
                 };
                 let revision = past.revision;
+                let cause =
+                    past.cause.as_ref().map(|cause| format!("{cause}, and ")).unwrap_or_default();
                 let past = self.read_cluster(past).await?;
-                past.ok().with_context(|| format!("the cluster does not have revision {revision}: it is compacted or in the future; {ADVICE}"))
+                past.ok().with_context(|| format!("{cause}the cluster does not have revision {revision}: it is compacted or in the future; {ADVICE}"))
             }
         }
     }
 
     fn nothing(&self) -> String {
         let is_change = self.is_exact && self.selection.root.is_none();
-        format!("{} has no {}", self.selection.text, if is_change { "change" } else { "deletion" })
+        let leases = if self.selection.root.is_none() && !self.selection.range.is_single() {
+            ", but for keys whose leases have ended,"
+        } else {
+            ""
+        };
+        format!(
+            "{} has no {}{leases}",
+            self.selection.text,
+            if is_change { "change" } else { "deletion" }
+        )
     }
 
     fn step(&self, event: &Event, time_ms: Option<i64>) -> Step {

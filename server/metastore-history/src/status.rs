@@ -73,17 +73,28 @@ impl Status {
         self.lag_seconds = seconds_since(end.complete_ms);
     }
 
-    /// Reads the state from the bucket.
-    pub async fn read(bucket: &Bucket) -> anyhow::Result<Self> {
+    /// Reads the state from the bucket. With `verifies` it reads all files of changes.
+    pub async fn read(bucket: &Bucket, verifies: bool) -> anyhow::Result<Self> {
         let timelines = Timeline::chosen(bucket, None).await?;
         let mut status = Self::of(&timelines);
         for (position, timeline) in timelines.iter().enumerate() {
-            let (end, damage) = timeline.end().await?;
+            let (mut end, damage) = timeline.end().await?;
+            // A new snapshot can be ahead of the changes.
+            end.complete_ms =
+                end.complete_ms.max(timeline.snapshots.first().map_or(0, |file| file.time_ms));
             status.set_end(end);
             let shown = &mut status.timelines[position];
             (shown.until, shown.revision) = (status.until.clone(), Some(status.revision));
-            if let Some(damage) = damage {
-                status.error = format!("timeline {}: {damage}", timeline.number);
+            let mut fault = damage.map(anyhow::Error::from);
+            if verifies && fault.is_none() {
+                fault = timeline
+                    .read(timeline.oldest_revision(), end.position.revision, |_| Ok(()))
+                    .await
+                    .err();
+            }
+            if let Some(fault) = fault {
+                status.error =
+                    format!("timeline {}: {}", timeline.number, crate::text::cause(&fault));
             }
         }
         Ok(status)
@@ -108,10 +119,7 @@ impl Status {
                 metastore_proto::human_bytes(timeline.bytes),
             ));
         }
-        lines.push(match self.error.as_str() {
-            "" => format!("the history ended {:.0} s ago; a keeper of an idle cluster moves this end once a minute", self.lag_seconds),
-            error => error.to_owned(),
-        });
+        lines.push(format!("the history ended {:.0} s ago; a keeper of an idle cluster moves this end once a minute", self.lag_seconds));
         lines
     }
 }

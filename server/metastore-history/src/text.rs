@@ -59,10 +59,15 @@ pub fn count(number: usize, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
-/// Reads a duration such as `90s` or `720h`.
+/// Reads a duration such as `90s` or `30d`.
 pub fn duration(text: &str) -> Result<Duration, String> {
+    let hours = text
+        .strip_suffix('d')
+        .and_then(|days| days.parse::<u16>().ok())
+        .map(|days| format!("{}h", u32::from(days) * 24));
+    let text = hours.as_deref().unwrap_or(text);
     let duration = text.parse::<SignedDuration>().ok().and_then(|found| found.try_into().ok());
-    duration.ok_or_else(|| "use a duration such as 30s, 15m or 720h".to_owned())
+    duration.ok_or_else(|| "use a duration such as 30s, 15m, 2h or 30d".to_owned())
 }
 
 /// A moment of the history.
@@ -98,6 +103,16 @@ pub fn cause(error: &anyhow::Error) -> String {
         if !text.contains(&part) {
             text = if text.is_empty() { part } else { format!("{text}: {part}") };
         }
+    }
+    // The response of a bucket is a page of XML that differs each time.
+    if let Some((start, page)) = text.split_once("<?xml")
+        && let Some((code, _)) =
+            page.split_once("<Code>").and_then(|(_, rest)| rest.split_once('<'))
+    {
+        let start = start.split_once("Error performing").map_or(start, |(start, _)| start);
+        text = format!(
+            "{start}{code}; check the name of the bucket, and the credentials in the environment"
+        );
     }
     text.replace('\n', " ")
 }

@@ -144,6 +144,9 @@ impl Timeline {
         let mut damage = damage
             .filter(|(first, _)| *first > revision)
             .map(|(_, cause)| Damage::Unreadable { revision, cause });
+        if let Some(Damage::Unreadable { cause, .. }) = &damage {
+            ensure!(!cause.contains(OTHER_KEY), "{cause}; give the right --age-key-file");
+        }
         match self.seen {
             Some(seen) if seen.revision <= revision => {
                 end.complete_ms = later(end.complete_ms, seen.time_ms)

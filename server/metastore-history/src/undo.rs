@@ -158,6 +158,11 @@ impl Undo<'_> {
         });
         self.show(&past, &plan, root.is_some());
         if plan.writes.is_empty() {
+            anyhow::ensure!(
+                !past.state.is_empty() || flags.choices.exact,
+                "{} had no keys at that moment; check its spelling",
+                selection.text
+            );
             self.say("there is nothing to write");
             return Ok(());
         }

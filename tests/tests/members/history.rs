@@ -364,7 +364,7 @@ impl Keeper {
 
     fn stop(mut self) {
         self.signal(rustix::process::Signal::TERM);
-        assert!(self.process.0.wait().unwrap().success());
+        assert!(self.process.0.wait().unwrap().success() && !self.log().contains("panicked"));
     }
 
     fn status(&self) -> Value {

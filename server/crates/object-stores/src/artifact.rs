@@ -134,7 +134,7 @@ fn identities(key: Option<&str>) -> anyhow::Result<IdentityFile<age::NoCallbacks
         )
     })?;
     IdentityFile::from_buffer(key.as_bytes())
-        .context("the key (age.key in a Secret) is not the output of age-keygen")
+        .context("the key is not the output of age-keygen, with AGE-SECRET-KEY; check --age-key-file, or age.key in the Secret")
 }
 
 /// Counts and hashes what goes through it.

@@ -57,7 +57,10 @@ impl<'a> Location<'a> {
     pub fn parse(text: &'a str) -> anyhow::Result<Self> {
         let (scheme, path) = text.split_once("://").unwrap_or(("file", text));
         let service = match scheme {
-            "file" => return Ok(Self { bucket: path, ..Self::default() }),
+            // A URL with one slash would else become a folder.
+            "file" if !path.split('/').next().is_some_and(|first| first.ends_with(':')) => {
+                return Ok(Self { bucket: path, ..Self::default() });
+            }
             "s3" => Service::S3,
             "gs" => Service::Gcs,
             "az" => Service::Azure,
@@ -74,7 +77,12 @@ impl<'a> Location<'a> {
     pub fn open(&self) -> anyhow::Result<Arc<dyn ObjectStore>> {
         // It fails only if the program has chosen a library for cryptography already.
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let is_plain = |url: Option<String>| url.is_some_and(|url| url.starts_with("http://"));
+        let is_plain = |url: Option<String>| match url {
+            Some(url) if !url.starts_with("http://") && !url.starts_with("https://") => {
+                bail!("the endpoint of the store, {url}, must begin with https:// or http://")
+            }
+            url => Ok(url.is_some_and(|url| url.starts_with("http://"))),
+        };
         let store: Arc<dyn ObjectStore> = match self.service {
             Service::S3 => {
                 use AmazonS3ConfigKey::{Bucket, Client, Endpoint, Region};
@@ -85,7 +93,7 @@ impl<'a> Location<'a> {
                 {
                     builder = builder.with_config(key, value);
                 }
-                let is_plain = is_plain(builder.get_config_value(&Endpoint));
+                let is_plain = is_plain(builder.get_config_value(&Endpoint))?;
                 Arc::new(builder.with_allow_http(is_plain).build()?)
             }
             Service::Gcs => {
@@ -104,12 +112,14 @@ impl<'a> Location<'a> {
                 {
                     builder = builder.with_config(key, value);
                 }
-                let is_plain = is_plain(builder.get_config_value(&Endpoint));
+                let is_plain = is_plain(builder.get_config_value(&Endpoint))?;
                 Arc::new(
                     builder.with_allow_http(is_plain).with_container_name(self.bucket).build()?,
                 )
             }
             Service::Folder => {
+                std::fs::metadata(self.bucket)
+                    .with_context(|| format!("cannot open {}", self.bucket))?;
                 let folder = LocalFileSystem::new_with_prefix(self.bucket)
                     .with_context(|| format!("cannot open the folder {}", self.bucket))?;
                 Arc::new(folder.with_fsync(true))
@@ -119,5 +129,22 @@ impl<'a> Location<'a> {
             "" => store,
             prefix => Arc::new(PrefixStore::new(store, prefix)),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mistyped_url_is_neither_a_folder_nor_a_panic() {
+        assert!(
+            Location::parse("s3:/bucket/prefix").is_err() && Location::parse("ftp://host").is_err()
+        );
+        assert_eq!(Location::parse("/a/b:").unwrap().service, Service::Folder);
+        let location =
+            Location { endpoint: "127.0.0.1:9000", ..Location::parse("s3://bucket/a/b").unwrap() };
+        assert_eq!((location.bucket, location.prefix), ("bucket", "a/b"));
+        assert!(location.open().is_err());
     }
 }

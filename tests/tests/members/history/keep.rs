@@ -140,6 +140,7 @@ async fn compacted_keys_come_back_from_an_encrypted_history() {
         }
         setup.encrypt(1);
         setup.refuses(&["log", "prefix=a/", &setup.from()], "another key");
+        setup.keep("mistaken", &[]).until_logged("give the right --age-key-file").await;
         setup.flags.clear();
         setup.refuses(&["log", "prefix=a/", &setup.from()], "give --age-key-file");
         // A keeper that lacks the key must not go on in plain text.
@@ -380,6 +381,7 @@ async fn a_damaged_or_missing_file_is_named_and_the_next_snapshot_ends_it() {
         assert_has(&setup.exported("5").unwrap_err(), "lacks the revisions 3 to 3: cannot read");
         fs::remove_file(&files[1]).unwrap();
         setup.refuses(&["log", "key=a", &setup.from()], "lacks the revisions 3 to 3");
+        setup.refuses(&["status", "--verify", &setup.from()], "lacks the revisions 3 to 3");
         assert_eq!(setup.exported("2"), Ok(2));
 
         // Only a snapshot has the users, so a new user makes one.

@@ -133,7 +133,7 @@ async fn deletions_one_by_one_are_named_and_compacted_ones_need_a_snapshot() {
         let whole = setup.put("a/2", "second").await;
         let (wanted, file) = (setup.keys("a/").await, setup.path("backup.db"));
         setup.control(&["snapshot", "save", &file]);
-        setup.refuses(&["undo", "prefix=a/"], "prefix=a/ has no deletion since revision 1");
+        setup.refuses(&["undo", "prefix=a/"], "prefix=a/ has no deletion");
         setup.delete_prefix("a/1").await;
         setup.delete_prefix("a/2").await;
         assert_has(
@@ -149,6 +149,7 @@ async fn deletions_one_by_one_are_named_and_compacted_ones_need_a_snapshot() {
             &["undo", "prefix=a/", "--from", &file, "--at=99"],
             &format!("has the revisions 1 to {whole}"),
         );
+        setup.refuses(&["undo", "prefix=typo/", "--from", &file], "had no keys at that moment");
         setup.run(&["undo", "prefix=a/", "--yes", "--from", &file]);
         assert_eq!(setup.keys("a/").await, wanted);
         setup.run(&["undo", "key=a/1", "--yes", "--exact", "--from", &file, "--at=2"]);
