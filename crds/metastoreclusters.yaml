@@ -148,7 +148,7 @@ spec:
                         minimum: 0.0
                         type: integer
                       source:
-                        description: An artifact in a store. It needs no MetaStoreBackup.
+                        description: An artifact or a history in a store. It needs no MetaStoreBackup.
                         nullable: true
                         properties:
                           artifact:
@@ -157,6 +157,19 @@ spec:
                               `status.artifact`.
                             maxLength: 1024
                             minLength: 1
+                            nullable: true
+                            type: string
+                          at:
+                            description: "The moment of that history: a revision in quotes, or a time such as `2026-12-20T12:00:00Z`. Absent: the newest one."
+                            maxLength: 64
+                            nullable: true
+                            pattern: ^([0-9]+|[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9:.]+(Z|[-+][0-9]{2}:[0-9]{2}))$
+                            type: string
+                          history:
+                            description: "`<namespace>/<cluster>` of a cluster that has or had this store in `spec.history`."
+                            maxLength: 128
+                            nullable: true
+                            pattern: ^[a-z0-9][-a-z0-9]*/[a-z0-9][-.a-z0-9]*$
                             type: string
                           store:
                             description: The store.
@@ -312,9 +325,14 @@ spec:
                             - message: exactly one of s3, gcs, azure and pvc must be set
                               rule: "[has(self.s3), has(self.gcs), has(self.azure), has(self.pvc)].filter(x, x).size() == 1"
                         required:
-                        - artifact
                         - store
                         type: object
+                        x-kubernetes-validations:
+                        - message: exactly one of artifact and history must be set
+                          rule: has(self.artifact) != has(self.history)
+                        - fieldPath: .at
+                          message: "at needs history: an artifact has only one moment"
+                          rule: "!has(self.at) || has(self.history)"
                     type: object
                     x-kubernetes-validations:
                     - message: exactly one of backupRef and source must be set
@@ -445,6 +463,200 @@ spec:
                 default: false
                 description: Stop every member and keep the volumes. Mutable.
                 type: boolean
+              history:
+                description: |-
+                  Keep every change in a store, for the task `undo` and for restores to any moment. Absent: changes are gone after a
+                  compaction. Mutable. The files stay when you remove this field or the cluster.
+                nullable: true
+                properties:
+                  interval:
+                    default: 5s
+                    description: >-
+                      Time between two uploads, from `1s` to `1m`. If all volumes are lost, so are
+                      the changes of this time.
+                    maxLength: 32
+                    pattern: ^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$
+                    type: string
+                  keep:
+                    default: 720h
+                    description: How long changes stay in the store; at least `1h`.
+                    maxLength: 32
+                    pattern: ^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$
+                    type: string
+                  replicas:
+                    default: 1
+                    description: "Pods that keep the history: 1, or 2 for a spare on another node."
+                    format: int32
+                    maximum: 2.0
+                    minimum: 1.0
+                    type: integer
+                  store:
+                    description: |-
+                      The store. The files are in `<prefix>/<namespace>/<cluster>/history`, and always compressed. Several Pods mount a `pvc`
+                      at once, so it must be ReadWriteMany or a local volume. Another store begins a new history.
+                    properties:
+                      azure:
+                        description: Azure Blob Storage.
+                        nullable: true
+                        properties:
+                          account:
+                            description: The storage account.
+                            maxLength: 63
+                            minLength: 1
+                            type: string
+                          container:
+                            description: The container.
+                            maxLength: 63
+                            minLength: 1
+                            type: string
+                          credentialsSecretRef:
+                            description: "Secret with `AZURE_STORAGE_ACCOUNT_KEY`. Absent: the identity of the Pod."
+                            nullable: true
+                            properties:
+                              name:
+                                description: Its name.
+                                maxLength: 253
+                                minLength: 1
+                                type: string
+                            required:
+                            - name
+                            type: object
+                          endpoint:
+                            default: ""
+                            description: "URL of the service. Empty: Azure's."
+                            maxLength: 512
+                            type: string
+                          prefix:
+                            default: ""
+                            description: "Folder in the container. Empty: the root."
+                            maxLength: 512
+                            type: string
+                        required:
+                        - account
+                        - container
+                        type: object
+                      compression:
+                        default: Zstd
+                        description: How artifacts are compressed.
+                        enum:
+                        - Zstd
+                        - "Off"
+                        type: string
+                      encryptionKeyRef:
+                        description: |-
+                          A Secret with the output of `age-keygen` in the key `age.key`. Artifacts are encrypted with it, and cannot be restored
+                          without it: keep a copy elsewhere. Absent: they are not encrypted.
+                        nullable: true
+                        properties:
+                          name:
+                            description: Its name.
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                        required:
+                        - name
+                        type: object
+                      gcs:
+                        description: Google Cloud Storage.
+                        nullable: true
+                        properties:
+                          bucket:
+                            description: The bucket.
+                            maxLength: 255
+                            minLength: 1
+                            type: string
+                          credentialsSecretRef:
+                            description: "Secret with `GOOGLE_SERVICE_ACCOUNT_KEY`. Absent: the identity of the Pod."
+                            nullable: true
+                            properties:
+                              name:
+                                description: Its name.
+                                maxLength: 253
+                                minLength: 1
+                                type: string
+                            required:
+                            - name
+                            type: object
+                          prefix:
+                            default: ""
+                            description: "Folder in the bucket. Empty: the root."
+                            maxLength: 512
+                            type: string
+                        required:
+                        - bucket
+                        type: object
+                      pvc:
+                        description: A volume.
+                        nullable: true
+                        properties:
+                          claimName:
+                            description: The volume claim, in the same namespace.
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                          prefix:
+                            default: ""
+                            description: "Folder in the volume. Empty: its root."
+                            maxLength: 512
+                            type: string
+                        required:
+                        - claimName
+                        type: object
+                      s3:
+                        description: Amazon S3 and compatible stores.
+                        nullable: true
+                        properties:
+                          bucket:
+                            description: The bucket.
+                            maxLength: 255
+                            minLength: 1
+                            type: string
+                          credentialsSecretRef:
+                            description: "Secret with `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`. Absent: the identity of the Pod."
+                            nullable: true
+                            properties:
+                              name:
+                                description: Its name.
+                                maxLength: 253
+                                minLength: 1
+                                type: string
+                            required:
+                            - name
+                            type: object
+                          endpoint:
+                            default: ""
+                            description: "URL of the service. Empty: Amazon's."
+                            maxLength: 512
+                            type: string
+                          prefix:
+                            default: ""
+                            description: "Folder in the bucket. Empty: the root."
+                            maxLength: 512
+                            type: string
+                          region:
+                            default: ""
+                            description: "Region. Empty: `us-east-1`."
+                            maxLength: 64
+                            type: string
+                        required:
+                        - bucket
+                        type: object
+                    type: object
+                    x-kubernetes-validations:
+                    - message: exactly one of s3, gcs, azure and pvc must be set
+                      rule: "[has(self.s3), has(self.gcs), has(self.azure), has(self.pvc)].filter(x, x).size() == 1"
+                required:
+                - store
+                type: object
+                x-kubernetes-validations:
+                - fieldPath: .keep
+                  message: keep must be at least 1h
+                  rule: duration(self.keep) >= duration('1h')
+                - fieldPath: .interval
+                  message: interval must be between 1s and 1m
+                  rule: >-
+                    duration(self.interval) >= duration('1s') && duration(self.interval) <=
+                    duration('1m')
               image:
                 default:
                   digest: ""
@@ -482,7 +694,7 @@ spec:
               jobs:
                 default: {}
                 description: |-
-                  The Pods that make, verify and delete backups. The first member of a restored cluster has the same resources and scratch
+                  The Pods that work on backups and on the history. The first member of a restored cluster has the same resources and scratch
                   space while it restores. Mutable: a change applies to new Pods.
                 properties:
                   nodeSelector:
@@ -1565,6 +1777,52 @@ spec:
                     - Following
                     - TakingOver
                     - Alone
+                    type: string
+                type: object
+              history:
+                description: "The history in the store. Absent: `spec.history` is not set."
+                nullable: true
+                properties:
+                  from:
+                    description: "The oldest moment that can be restored. Absent: there is none yet."
+                    format: date-time
+                    nullable: true
+                    type: string
+                  holes:
+                    default: 0
+                    description: "Number of holes: changes were compacted before they were stored, or the cluster was restored."
+                    format: int64
+                    type: integer
+                  lastHole:
+                    description: "When the last hole ended. Absent: there is none."
+                    format: date-time
+                    nullable: true
+                    type: string
+                  lastVerified:
+                    description: "When the daily test restore last succeeded. Absent: never."
+                    format: date-time
+                    nullable: true
+                    type: string
+                  revision:
+                    description: The newest revision in the store.
+                    format: int64
+                    nullable: true
+                    type: integer
+                  unknownSince:
+                    description: "Since when no Pod reports a history that can be restored. Absent: one does."
+                    format: date-time
+                    nullable: true
+                    type: string
+                  until:
+                    description: >-
+                      Every change up to this time is in the store. The operator updates it about
+                      once a minute.
+                    format: date-time
+                    nullable: true
+                    type: string
+                  verificationError:
+                    description: "Why the last test restore failed. Absent: it did not."
+                    nullable: true
                     type: string
                 type: object
               leader:

@@ -138,7 +138,7 @@ spec:
                       quorum.
                     type: boolean
                   source:
-                    description: An artifact in a store. It needs no MetaStoreBackup.
+                    description: An artifact or a history in a store. It needs no MetaStoreBackup.
                     nullable: true
                     properties:
                       artifact:
@@ -147,6 +147,19 @@ spec:
                           `status.artifact`.
                         maxLength: 1024
                         minLength: 1
+                        nullable: true
+                        type: string
+                      at:
+                        description: "The moment of that history: a revision in quotes, or a time such as `2026-12-20T12:00:00Z`. Absent: the newest one."
+                        maxLength: 64
+                        nullable: true
+                        pattern: ^([0-9]+|[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9:.]+(Z|[-+][0-9]{2}:[0-9]{2}))$
+                        type: string
+                      history:
+                        description: "`<namespace>/<cluster>` of a cluster that has or had this store in `spec.history`."
+                        maxLength: 128
+                        nullable: true
+                        pattern: ^[a-z0-9][-a-z0-9]*/[a-z0-9][-.a-z0-9]*$
                         type: string
                       store:
                         description: The store.
@@ -302,9 +315,14 @@ spec:
                         - message: exactly one of s3, gcs, azure and pvc must be set
                           rule: "[has(self.s3), has(self.gcs), has(self.azure), has(self.pvc)].filter(x, x).size() == 1"
                     required:
-                    - artifact
                     - store
                     type: object
+                    x-kubernetes-validations:
+                    - message: exactly one of artifact and history must be set
+                      rule: has(self.artifact) != has(self.history)
+                    - fieldPath: .at
+                      message: "at needs history: an artifact has only one moment"
+                      rule: "!has(self.at) || has(self.history)"
                 required:
                 - acceptDataLoss
                 type: object
@@ -367,11 +385,67 @@ spec:
               ttlSecondsAfterFinished:
                 default: 86400
                 description: |-
-                  Seconds after its end when this object is deleted. Tasks with `restoreInPlace`, `recoverQuorum` and `takeover` stay
-                  until you delete them, because a GitOps tool could create and run them again.
+                  Seconds after its end when this object is deleted. Tasks with `restoreInPlace`, `recoverQuorum`, `takeover`, or `undo`
+                  without `dryRun`, stay until you delete them, because a GitOps tool could create and run them again.
                 format: int64
                 minimum: 0.0
                 type: integer
+              undo:
+                description: |-
+                  Bring deleted keys back into the running cluster. Without `spec.history`, only changes that are not compacted yet can
+                  be undone. It needs a quorum, and waits for no other task.
+                nullable: true
+                properties:
+                  at:
+                    description: |-
+                      The moment whose values come back: a revision in quotes, or with `spec.history` a time such as
+                      `2026-12-20T12:00:00Z`. Absent: just before the last deletion.
+                    maxLength: 64
+                    nullable: true
+                    pattern: ^([0-9]+|[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9:.]+(Z|[-+][0-9]{2}:[0-9]{2}))$
+                    type: string
+                  dryRun:
+                    default: false
+                    description: Write no key, and only put the plan into `status.undo`.
+                    type: boolean
+                  exact:
+                    default: false
+                    description: "Also change and delete keys, so that all are as at that moment. False: only missing keys are written."
+                    type: boolean
+                  trustEncryptionKeys:
+                    default: false
+                    description: |-
+                      Write encrypted values of Kubernetes even if no current value has their encryption key. An API server without that
+                      key cannot list their kind any more.
+                    type: boolean
+                  what:
+                    description: "The keys: `key=KEY` or `prefix=PREFIX`; in the store of a Kubernetes also `namespace/NAME` or `crd/NAME`."
+                    maxLength: 4096
+                    pattern: ^(namespace/.|crd/.|key=.|prefix=)
+                    type: string
+                  with:
+                    default: []
+                    description: >-
+                      Kinds of Kubernetes that come back although controllers make them anew, such as
+                      `pods`.
+                    items:
+                      maxLength: 253
+                      minLength: 1
+                      type: string
+                    maxItems: 32
+                    type: array
+                  without:
+                    default: []
+                    description: Kinds of Kubernetes that do not come back, such as `jobs`.
+                    items:
+                      maxLength: 253
+                      minLength: 1
+                      type: string
+                    maxItems: 32
+                    type: array
+                required:
+                - what
+                type: object
               verifyConsistency:
                 description: Compare the data of all members at one revision.
                 nullable: true
@@ -382,9 +456,9 @@ spec:
             x-kubernetes-validations:
             - message: >-
                 exactly one of defrag, compact, moveLeader, replaceMember, recoverQuorum,
-                restoreInPlace, verifyConsistency, takeConnections, returnConnections and takeover
-                must be set
-              rule: "[has(self.defrag), has(self.compact), has(self.moveLeader), has(self.replaceMember), has(self.recoverQuorum), has(self.restoreInPlace), has(self.verifyConsistency), has(self.takeConnections), has(self.returnConnections), has(self.takeover)].filter(x, x).size() == 1"
+                restoreInPlace, verifyConsistency, takeConnections, returnConnections, takeover and
+                undo must be set
+              rule: "[has(self.defrag), has(self.compact), has(self.moveLeader), has(self.replaceMember), has(self.recoverQuorum), has(self.restoreInPlace), has(self.verifyConsistency), has(self.takeConnections), has(self.returnConnections), has(self.takeover), has(self.undo)].filter(x, x).size() == 1"
             - message: a task is immutable; make a new one
               rule: self == oldSelf
           status:
@@ -479,6 +553,50 @@ spec:
                 format: date-time
                 nullable: true
                 type: string
+              undo:
+                description: "Plan and outcome of `undo`. Absent: its Job has not reported them."
+                nullable: true
+                properties:
+                  change:
+                    description: Number of keys that it changes.
+                    format: int64
+                    type: integer
+                  create:
+                    description: Number of keys that the plan creates.
+                    format: int64
+                    type: integer
+                  delete:
+                    description: Number of keys that it deletes.
+                    format: int64
+                    type: integer
+                  notWritten:
+                    description: >-
+                      Number of keys that were not written, for example because a client changed them
+                      meanwhile.
+                    format: int64
+                    type: integer
+                  revision:
+                    description: >-
+                      The revision whose values come back. After a dry run without `at`, use it as
+                      `at`.
+                    format: int64
+                    type: integer
+                  text:
+                    description: Plan and outcome, in words.
+                    type: string
+                  written:
+                    description: Number of keys that were written.
+                    format: int64
+                    type: integer
+                required:
+                - change
+                - create
+                - delete
+                - notWritten
+                - revision
+                - text
+                - written
+                type: object
             type: object
         required:
         - spec

@@ -3,6 +3,8 @@
 //! A backup is an artifact (the snapshot as the server sent it, compressed and encrypted as the store is configured) and a
 //! manifest beside it. The manifest is written last: an artifact without one is none.
 
+mod history;
+
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::Arc;
@@ -35,8 +37,13 @@ const REACH_PAUSE: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct AgentSettings {
+    #[serde(default)]
     store: BackupStore,
+    #[serde(default)]
     artifact: String,
+    /// Arguments of `metastore-history`. Empty: the work is on an artifact.
+    #[serde(default)]
+    history_flags: Vec<String>,
     #[serde(default)]
     cluster: String,
     #[serde(default)]
@@ -120,6 +127,8 @@ async fn work_as_told(work: AgentWork) -> anyhow::Result<String> {
         AgentWork::Verify => Ok(serde_json::to_string(&verify(&settings).await?)?),
         AgentWork::Delete => delete(&settings).await,
         AgentWork::Restore => restore(&settings).await,
+        AgentWork::VerifyHistory => Ok(serde_json::to_string(&history::verify(&settings).await?)?),
+        AgentWork::Undo => history::undo(&settings).await,
     }
 }
 
@@ -248,8 +257,11 @@ async fn heard<T>(silence: Duration, answer: impl Future<Output = T>) -> anyhow:
         .map_err(|_| anyhow!("the member has sent nothing of the snapshot for {silence:?}"))
 }
 
-/// Fetches the snapshot of an artifact, and compares the artifact with its manifest.
+/// Fetches the snapshot of a moment of a history, or that of an artifact. Compares an artifact with its manifest.
 async fn download(settings: &AgentSettings, target: &Path) -> anyhow::Result<BackupReport> {
+    if !settings.history_flags.is_empty() {
+        return history::export(settings, &[], target).await;
+    }
     let store = open_store(&settings.store)?;
     let manifest = store
         .get(&manifest_path(&settings.artifact))
@@ -265,10 +277,18 @@ async fn download(settings: &AgentSettings, target: &Path) -> anyhow::Result<Bac
 async fn verify(settings: &AgentSettings) -> anyhow::Result<VerifyReport> {
     let file = settings.scratch_folder.join("snapshot.db");
     let report = download(settings, &file).await?;
+    restore_and_compare(settings, &file, &report).await
+}
+
+async fn restore_and_compare(
+    settings: &AgentSettings,
+    file: &Path,
+    report: &BackupReport,
+) -> anyhow::Result<VerifyReport> {
     let started = Instant::now();
     let target = settings.scratch_folder.join("restored");
     let _ = std::fs::remove_dir_all(&target);
-    utility(&["snapshot", "restore", &text(&file)?, "--data-dir", &text(&target)?])
+    utility(&["snapshot", "restore", &text(file)?, "--data-dir", &text(&target)?])
         .await
         .context("the artifact cannot be restored")?;
     let restore_seconds = i64::try_from(started.elapsed().as_secs()).unwrap_or(i64::MAX);
@@ -282,7 +302,7 @@ async fn verify(settings: &AgentSettings) -> anyhow::Result<VerifyReport> {
             // Of what was restored, and not of the file that it came from.
             let output =
                 utility(&["hashkv", &text(&data)?, "--rev", &revision, "--write-out=json"]).await?;
-            compare(&report, expected, &serde_json::from_str(&output)?)?
+            compare(report, expected, &serde_json::from_str(&output)?)?
         }
     };
     Ok(VerifyReport { restore_seconds, message })

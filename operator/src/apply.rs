@@ -14,12 +14,12 @@ use metastore_operator_api::{JobPhase, MetaStoreCluster, names};
 use metastore_operator_core::{
     Action, Identity, IdentityChange, Login, MemberObservation, change_identity,
 };
-use metastore_operator_resources::Cluster;
+use metastore_operator_resources::{Cluster, history_trial};
 use serde_json::json;
 
 use crate::context::Context;
 use crate::kubernetes::{
-    apply, children_of, contains, delete, ignore_missing, is_ours, merge, text_in, title,
+    apply, children_of, delete, ignore_missing, is_as_wanted, is_ours, merge, text_in, title,
 };
 use crate::long_calls::Outcome;
 use crate::member_client::{CallError, MemberClient};
@@ -84,6 +84,7 @@ impl Applier<'_> {
             Action::ResetRootPassword { name } => self.reset_root_password(name).await,
             Action::DisableAuth => Ok(self.leader()?.disable_auth().await?),
             Action::Task { name, step } => return self.task(name, step).await,
+            Action::VerifyHistory => self.verify_history().await,
             Action::SetFinalizer { present } => self.set_finalizer(*present).await,
             Action::DeleteData => self.delete_data().await,
         };
@@ -145,7 +146,7 @@ impl Applier<'_> {
 
     async fn create_identity(&self, seed: &str, cluster_id: Option<u64>) -> anyhow::Result<()> {
         let restore = self.seen.restore.as_ref();
-        let restored = restore.map(|restore| restore.source.artifact.clone());
+        let restored = restore.map(|restore| restore.source.title());
         let identity = Identity {
             // Where members run already, it is not known how they began.
             restored: cluster_id.is_none().then(|| restored.unwrap_or_default()),
@@ -222,7 +223,7 @@ impl Applier<'_> {
                 continue;
             }
             let error = match apply(client, &object).await {
-                Ok(written) if contains(&serde_json::to_value(&written)?, &object) => continue,
+                Ok(written) if is_as_wanted(&serde_json::to_value(&written)?, &object) => continue,
                 // It would be written again in each pass.
                 Ok(_) => anyhow!("a webhook of the API server changes what the operator writes"),
                 Err(error) => error.into(),
@@ -333,6 +334,12 @@ impl Applier<'_> {
         let change = json!({"data": {(names::ROOT_PASSWORD_KEY): password}});
         let name = names::operator_secret(self.cluster.name);
         merge(&self.api::<Secret>(), &name, &change).await?;
+        Ok(())
+    }
+
+    async fn verify_history(&self) -> anyhow::Result<()> {
+        let uses_tls = self.seen.observation.service_uses_tls(self.cluster.spec);
+        apply(&self.context.client, &history_trial(self.cluster, uses_tls)).await?;
         Ok(())
     }
 

@@ -14,7 +14,7 @@ use kube::{Client, ResourceExt};
 use metastore_operator_api::conditions::{self, reasons};
 use metastore_operator_api::{
     JobPhase, MemberRole, MemberState, MetaStoreBackup, MetaStoreBackupSchedule, MetaStoreCluster,
-    MetaStoreTask, TaskStatus, names,
+    MetaStoreTask, RestoreSource, TaskStatus, names,
 };
 use metastore_operator_core::retention::KeptBackup;
 use metastore_operator_core::{
@@ -218,16 +218,17 @@ pub async fn backup_pass(backup: &MetaStoreBackup, context: &Context) -> anyhow:
                     namespace: &seen.namespace,
                 },
                 pods: &pods,
-                store: &backup.spec.store,
-                artifact,
                 platform: &context.platform,
             };
+            let artifact = RestoreSource::of_artifact(backup.spec.store.clone(), artifact);
             let job = job_name(&seen.name, *purpose);
             let job = match (purpose, &cluster) {
-                (JobPurpose::Backup, Some(cluster)) => maker.backup(&job, cluster, member),
+                (JobPurpose::Backup, Some(cluster)) => {
+                    maker.backup(&job, &artifact, cluster, member)
+                }
                 (JobPurpose::Backup, None) => return Ok(Requeue::requeue(WAIT_INTERVAL)),
-                (JobPurpose::Verify, _) => maker.verify(&job),
-                (JobPurpose::Delete, _) => maker.delete(&job),
+                (JobPurpose::Verify, _) => maker.verify(&job, &artifact),
+                (JobPurpose::Delete, _) => maker.delete(&job, &artifact),
             };
             let mut pause = JOB_INTERVAL;
             if let Err(error) = apply(&context.client, &job).await {

@@ -22,6 +22,32 @@ pub async fn job_state(
     owner: &str,
     purpose: JobPurpose,
 ) -> kube::Result<JobState> {
+    state(client, namespace, name, owner, |text| match purpose {
+        JobPurpose::Backup => serde_json::from_str(text).map(JobReport::Backup),
+        JobPurpose::Verify => serde_json::from_str(text).map(JobReport::Verify),
+        JobPurpose::Delete => Ok(JobReport::Deleted),
+    })
+    .await
+}
+
+/// As [`job_state`], for the Job of an undo.
+pub(crate) async fn undo_state(
+    client: &Client,
+    namespace: &str,
+    name: &str,
+    owner: &str,
+) -> kube::Result<JobState> {
+    state(client, namespace, name, owner, |text| serde_json::from_str(text).map(JobReport::Undo))
+        .await
+}
+
+async fn state(
+    client: &Client,
+    namespace: &str,
+    name: &str,
+    owner: &str,
+    read_report: impl FnOnce(&str) -> serde_json::Result<JobReport>,
+) -> kube::Result<JobState> {
     let api: Api<Job> = Api::namespaced(client.clone(), namespace);
     let Some(job) = api.get_opt(name).await? else {
         return Ok(JobState::Missing);
@@ -41,7 +67,7 @@ pub async fn job_state(
     let is_complete = condition("Complete").is_some() || status.succeeded.unwrap_or(0) > 0;
     if is_complete || pods.iter().any(|pod| is_held_open(pod, true)) {
         let text = last_message(&pods, true).unwrap_or_else(lost);
-        return Ok(JobState::Succeeded(report(purpose, &text)));
+        return Ok(JobState::Succeeded(read_report(&text).unwrap_or(JobReport::Lost(text))));
     }
     let failure = condition("Failed");
     if failure.is_some() || pods.iter().any(|pod| is_held_open(pod, false)) {
@@ -57,15 +83,6 @@ pub async fn job_state(
     };
     let cause = cause.filter(|cause| !is_in_preparation(cause));
     Ok(cause.map_or(JobState::Running, JobState::Waiting))
-}
-
-fn report(purpose: JobPurpose, text: &str) -> JobReport {
-    let read = match purpose {
-        JobPurpose::Backup => serde_json::from_str(text).map(JobReport::Backup),
-        JobPurpose::Verify => serde_json::from_str(text).map(JobReport::Verify),
-        JobPurpose::Delete => return JobReport::Deleted,
-    };
-    read.unwrap_or_else(|_| JobReport::Lost(text.to_owned()))
 }
 
 /// How the agent of a Pod has ended. `None`: it has not. Others may have put containers beside it.

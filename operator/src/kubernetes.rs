@@ -121,7 +121,7 @@ pub(crate) async fn find(client: &Client, wanted: &Value) -> kube::Result<Found>
         Found::Foreign
     } else if is_leaving {
         Found::Leaving
-    } else if contains(&found, wanted) {
+    } else if is_as_wanted(&found, wanted) {
         Found::AsWanted
     } else {
         Found::Different
@@ -131,10 +131,24 @@ pub(crate) async fn find(client: &Client, wanted: &Value) -> kube::Result<Found>
 /// Adds an annotation with the hash of the object. A field that is wanted no more makes another hash, and applying the
 /// object then removes it.
 pub(crate) fn with_hash(mut object: Value) -> Value {
-    let digest = Sha256::digest(object.to_string().as_bytes());
-    let hash: String = digest.iter().take(8).map(|byte| format!("{byte:02x}")).collect();
-    object["metadata"]["annotations"][APPLIED_ANNOTATION] = json!(hash);
+    object["metadata"]["annotations"][APPLIED_ANNOTATION] = json!(hash_of(&object));
     object
+}
+
+/// Returns a short hash, in hexadecimal.
+pub(crate) fn hash_of(value: &Value) -> String {
+    let digest = Sha256::digest(value.to_string().as_bytes());
+    digest.iter().take(8).map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Whether `found` is the object [`with_hash`]. For a template of Pods the hash must do: the API server rewrites quantities
+/// and drops empty lists.
+pub(crate) fn is_as_wanted(found: &Value, wanted: &Value) -> bool {
+    let mut wanted = wanted.clone();
+    if let Some(template) = wanted.pointer_mut("/spec/template") {
+        *template = json!({});
+    }
+    contains(found, &wanted)
 }
 
 /// Whether `found` has everything that `wanted` has. Lists must be equally long.

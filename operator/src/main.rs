@@ -1,7 +1,7 @@
 //! `metastore-operator`: keeps MetaStore clusters alive on Kubernetes.
 //!
 //! * `run` (default): the controllers.
-//! * `agent …`: what Jobs and init containers run: backup, verify, delete, restore.
+//! * `agent …`: what Jobs and init containers run: backup, verify, delete, restore, undo.
 //! * `plan`: prints what would be done next for a cluster, and why.
 
 use std::process::ExitCode;

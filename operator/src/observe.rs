@@ -3,6 +3,7 @@
 
 mod backups;
 mod calls;
+mod history;
 mod members;
 mod objects;
 mod secrets;
@@ -25,7 +26,7 @@ pub(crate) use self::members::DEFRAGMENTED_ANNOTATION;
 pub use self::members::tag_of;
 pub(crate) use self::objects::{surplus_title, unwanted_objects, wanted_objects};
 pub(crate) use self::secrets::{Passwords, wanted_passwords};
-pub(crate) use self::tasks::{safety_backup, trial_job};
+pub(crate) use self::tasks::{safety_backup, trial_job, undo_job};
 pub(crate) use self::volumes::RETIRED_LABEL;
 use crate::context::Context;
 use crate::kubernetes::children_of;
@@ -178,7 +179,7 @@ pub(crate) async fn observe(
         has_root_password: passwords.wanted.is_some(),
         has_cert_manager: context.capabilities().cert_manager,
         bootstrap_artifact: of_spec.as_ref().map(|restore| {
-            let artifact = restore.as_ref().map(|restore| restore.source.artifact.clone());
+            let artifact = restore.as_ref().map(|restore| restore.source.title());
             artifact.map_err(Clone::clone)
         }),
         template_error: template.err(),
@@ -191,6 +192,7 @@ pub(crate) async fn observe(
         previous: object.status.clone().unwrap_or_default(),
         tasks,
         backups: backups::observe(context, cluster, now).await?,
+        history: history::observe(client, cluster, pods).await?,
         members,
         ..Observation::default()
     };

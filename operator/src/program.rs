@@ -12,6 +12,7 @@ use axum::routing::get;
 use futures::{FutureExt, StreamExt, future::BoxFuture};
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
@@ -336,6 +337,7 @@ fn clusters_controller(
                 cluster_of_label(&set)
             })
             .watches(scoped::<Pod>(client, namespace), children(), |pod| cluster_of_label(&pod))
+            .watches(scoped::<Job>(client, namespace), children(), |job| cluster_of_label(&job))
             .watches(
                 scoped::<MetaStoreTask>(client, namespace),
                 watcher::Config::default(),

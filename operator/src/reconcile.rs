@@ -361,6 +361,7 @@ fn action_name(action: &Action) -> &'static str {
         Action::ResetRootPassword { .. } => "ResetRootPassword",
         Action::DisableAuth => "DisableAuth",
         Action::Task { .. } => "Task",
+        Action::VerifyHistory => "VerifyHistory",
         Action::SetFinalizer { .. } => "SetFinalizer",
         Action::DeleteData => "DeleteData",
     }
@@ -388,6 +389,10 @@ impl News {
                 follow.lag_revisions = follow.lag_revisions.map(|_| 0);
                 follow.compared_revision = None;
                 follow.direct_writes = 0;
+            }
+            if let Some(history) = &mut status.history {
+                history.until = None;
+                history.revision = None;
             }
             for member in &mut status.members {
                 member.revision = None;

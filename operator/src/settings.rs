@@ -87,4 +87,8 @@ pub enum AgentWork {
     Delete,
     /// Fill an empty data directory from an artifact.
     Restore,
+    /// Restore the newest moment of the history in scratch space and compare its hash.
+    VerifyHistory,
+    /// Bring deleted keys back.
+    Undo,
 }

@@ -20,6 +20,7 @@ pub struct Telemetry {
     actions: IntCounterVec,
     leads: IntGauge,
     conditions: IntGaugeVec,
+    history_behind: IntGaugeVec,
     started: Instant,
     /// Milliseconds after `started`.
     last_pass_ms: AtomicU64,
@@ -52,6 +53,14 @@ impl Telemetry {
             ),
             &["namespace", "cluster", "condition"],
         )?;
+        let history_behind = IntGaugeVec::new(
+            Opts::new(
+                "metastore_operator_history_behind",
+                "1 while the history of a cluster is behind.",
+            ),
+            &["namespace", "cluster"],
+        )?;
+        registry.register(Box::new(history_behind.clone()))?;
         registry.register(Box::new(conditions.clone()))?;
         registry.register(Box::new(passes.clone()))?;
         registry.register(Box::new(actions.clone()))?;
@@ -62,6 +71,7 @@ impl Telemetry {
             actions,
             leads,
             conditions,
+            history_behind,
             started: Instant::now(),
             last_pass_ms: AtomicU64::new(0),
             last_success_ms: AtomicU64::new(0),
@@ -86,6 +96,8 @@ impl Telemetry {
 
     /// Sets the metrics of a cluster's conditions.
     pub fn cluster_seen(&self, namespace: &str, cluster: &str, conditions: &[Condition]) {
+        let is_behind = conditions.iter().any(|found| found.reason == reasons::HISTORY_BEHIND);
+        self.history_behind.with_label_values(&[namespace, cluster]).set(i64::from(is_behind));
         for condition in conditions {
             let value = match condition.status.as_str() {
                 "True" => 1,
@@ -108,6 +120,7 @@ impl Telemetry {
             // An error means that it was not there.
             let _ = self.conditions.remove_label_values(&[namespace, cluster, condition]);
         }
+        let _ = self.history_behind.remove_label_values(&[namespace, cluster]);
     }
 
     pub(crate) fn set_leads(&self, leads: bool) {

@@ -110,11 +110,8 @@ step "a cluster is restored from it" timeout "$limit_seconds" kubectl metastore 
 is hello value again greeting || die "the restored cluster has no data"
 kubectl delete msc again --timeout="${limit_seconds}s" >/dev/null
 
-# The same into S3: a server of that protocol on this machine.
-s3_address=${NODE_NET:-10.97.0}.1:17070
-mkdir -p "$work/objects/backups"
-ROOT_ACCESS_KEY=access ROOT_SECRET_KEY=secret-secret "$stores/versitygw" --port "$s3_address" posix "$work/objects" >"$work/s3.log" 2>&1 &
-object_store=$!
+# The same into S3.
+start_object_store
 back_up_to_s3() {
     kubectl create secret generic s3 --from-literal=AWS_ACCESS_KEY_ID=access --from-literal=AWS_SECRET_ACCESS_KEY=secret-secret
     kubectl apply -f - <<YAML

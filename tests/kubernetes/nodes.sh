@@ -11,7 +11,7 @@
 #   tests/kubernetes/nodes.sh          PROGRAMS=target/release: where the programs are (default: target/debug)
 #   KEEP=1 tests/kubernetes/nodes.sh   leave everything running, to look at it; cluster/down.sh --purge ends it
 #   REPORT=FILE                        how long nothing was acknowledged during each operation, as a table
-#   PARTS=life                         only that part of it; there are life, mistakes, charts, takeover and misbehaviour
+#   PARTS=life                         only that part of it; there are life, mistakes, history, charts, takeover and misbehaviour
 #   PARTS=misbehaviour MINUTES=60      faults of owners, clouds and nodes at random; not among the usual parts. SEED=N repeats them
 #   PATIENCE=2                         a factor for everything that is waited for, on a busy machine
 #
@@ -169,6 +169,14 @@ kill_operator() { { kubectl delete pod -n metastore-system --grace-period=0 --fo
 # The network of a node, down or up.
 link_of_node_2() { ip link set "${BRIDGE:-mst0}-n2" "$1"; }
 follower() { field msc "$1" '{.status.members[?(@.role=="Follower")].name}' | cut -d' ' -f1; }
+# A server of S3 on this machine, with the bucket `backups`.
+s3_address=${NODE_NET:-10.97.0}.1:17070
+start_object_store() {
+    [ -z "${object_store:-}" ] || return 0
+    mkdir -p "$work/objects/backups"
+    ROOT_ACCESS_KEY=access ROOT_SECRET_KEY=secret-secret "$stores/versitygw" --port "$s3_address" posix "$work/objects" >>"$work/s3.log" 2>&1 &
+    object_store=$!
+}
 
 # --- the machine's side
 "$here/cluster/build.sh" control-plane node dns
@@ -276,7 +284,7 @@ stop_clients() {
 }
 show_verdict() { cat "$work/$1.verdict" >&2; [ -z "${REPORT:-}" ] || { echo "## $1" && cat "$work/$1.verdict"; } >>"$REPORT"; }
 
-for part in ${PARTS:-life mistakes charts takeover}; do
+for part in ${PARTS:-life mistakes history charts takeover}; do
     # shellcheck source=/dev/null
     source "$here/nodes-$part.sh"
 done

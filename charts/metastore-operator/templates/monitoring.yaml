@@ -53,6 +53,13 @@ spec:
             summary: "{{ "{{ $labels.namespace }}/{{ $labels.cluster }}" }} {{ $alert.summary }}"
             {{ include "operator.runbook" $ }}runbooks.md#{{ $alert.runbook }}
         {{- end }}
+        - alert: MetaStoreClusterHistoryBehind
+          expr: metastore_operator_history_behind == 1
+          for: 1m
+          labels: {severity: warning}
+          annotations:
+            summary: "{{ "{{ $labels.namespace }}/{{ $labels.cluster }}" }} has changes that do not reach its history"
+            {{ include "operator.runbook" . }}runbooks.md#the-history-is-behind
         - alert: MetaStoreOperatorFails
           expr: increase(metastore_operator_reconcile_duration_seconds_count{outcome="failure"}[15m]) > 20
           for: 15m

@@ -11,7 +11,7 @@ use metastore_operator_api::{
 };
 use metastore_operator_core::TaskStep;
 use metastore_operator_resources::{JobMaker, JobOwner};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::Applier;
 use crate::connections;
@@ -19,7 +19,7 @@ use crate::job_state::end_held_job;
 use crate::kubernetes::{apply, uid_of, write_status};
 use crate::long_calls::Outcome;
 use crate::member_client::{CallError, KeysHash, MemberClient};
-use crate::observe::{safety_backup, trial_job};
+use crate::observe::{safety_backup, trial_job, undo_job};
 
 /// Compares the members' data at one revision.
 async fn compare_hashes(clients: BTreeMap<String, MemberClient>, revision: i64) -> Outcome {
@@ -146,9 +146,20 @@ impl Applier<'_> {
                 self.back_up_first(&task).await?;
                 return Ok(true);
             }
+            TaskStep::StartUndo => self.start_undo(&task).await?,
+            TaskStep::Note(result) => status.result.clone_from(result),
+            TaskStep::FinishUndo { phase, result, report } => {
+                status.undo = Some(report.clone());
+                self.finish(&mut status, *phase, result.clone());
+            }
             TaskStep::Finish { phase, result } => self.finish(&mut status, *phase, result.clone()),
         }
+        let is_undo_over = task.spec.undo.is_some() && status.finished_at.is_some();
         self.write_task(&api, &task, status).await?;
+        if is_undo_over {
+            let job = undo_job(self.cluster.name, &uid_of(&task));
+            end_held_job(&self.context.client, self.cluster.namespace, &job).await?;
+        }
         Ok(true)
     }
 
@@ -160,20 +171,33 @@ impl Applier<'_> {
 
     async fn try_restore(&self, task: &MetaStoreTask) -> anyhow::Result<()> {
         let source = self.restore_source()?;
-        let uid = uid_of(task);
-        let maker = JobMaker {
+        let name = trial_job(self.cluster.name, &uid_of(task));
+        self.start_job(task, |maker| maker.verify(&name, source)).await
+    }
+
+    async fn start_undo(&self, task: &MetaStoreTask) -> anyhow::Result<()> {
+        let undo = task.spec.undo.as_ref().ok_or_else(|| anyhow!("the task is gone"))?;
+        let name = undo_job(self.cluster.name, &uid_of(task));
+        let uses_tls = self.seen.observation.service_uses_tls(self.cluster.spec);
+        self.start_job(task, |maker| maker.undo(&name, self.cluster, undo, uses_tls)).await
+    }
+
+    /// Starts a Job that belongs to the task.
+    async fn start_job(
+        &self,
+        task: &MetaStoreTask,
+        make: impl FnOnce(&JobMaker<'_>) -> Value,
+    ) -> anyhow::Result<()> {
+        let job = make(&JobMaker {
             owner: JobOwner {
                 kind: "MetaStoreTask",
                 name: &task.name_any(),
-                uid: &uid,
+                uid: &uid_of(task),
                 namespace: self.cluster.namespace,
             },
             pods: &self.cluster.job_pods(),
-            store: &source.store,
-            artifact: &source.artifact,
             platform: &self.context.platform,
-        };
-        let job = maker.verify(&trial_job(self.cluster.name, &uid));
+        });
         apply(&self.context.client, &job).await?;
         Ok(())
     }

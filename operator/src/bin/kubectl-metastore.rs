@@ -5,16 +5,16 @@ use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
-use clap::{Parser, Subcommand};
+use clap::{Args, Parser, Subcommand};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret};
 use kube::api::{Api, ListParams, Patch, PatchParams, PostParams};
 use kube::{Client, ResourceExt};
 use metastore_operator_api::{
-    BackupSpec, BackupStore, ClusterSpec, CompactTask, DefragTask, JobPhase, LocalReference,
-    MetaStoreBackup, MetaStoreCluster, MetaStoreTask, MetaStoreUser, MoveLeaderTask, PvcStore,
-    RecoverQuorumTask, ReplaceMemberTask, RestoreInPlaceTask, TaskSpec, TaskStatus,
-    VerifyConsistencyTask, names,
+    BackupSpec, BackupStore, ClusterSpec, CompactTask, DefragTask, DurationText, JobPhase,
+    LocalReference, MetaStoreBackup, MetaStoreCluster, MetaStoreTask, MetaStoreUser,
+    MoveLeaderTask, PvcStore, RecoverQuorumTask, ReplaceMemberTask, RestoreInPlaceTask, TaskSpec,
+    TaskStatus, UndoStatus, UndoTask, VerifyConsistencyTask, names,
 };
 use serde_json::json;
 
@@ -88,6 +88,18 @@ enum Verb {
         /// Wait until it serves.
         #[arg(long)]
         wait: bool,
+    },
+    /// Bring deleted keys back into the running cluster. Shows the plan, and asks.
+    Undo(Undo),
+    /// Show the changes of keys, oldest first. Without spec.history, metastore-history must be in your PATH.
+    Log {
+        /// The cluster.
+        cluster: String,
+        /// The keys: key=KEY, prefix=PREFIX, namespace/NAME or crd/NAME.
+        what: String,
+        /// The first moment: an age such as 2h, a revision, or a time in RFC 3339.
+        #[arg(long)]
+        since: Option<String>,
     },
     /// Open the web UI of a cluster in a browser. Ctrl-C ends the connection.
     Ui {
@@ -177,6 +189,36 @@ enum Verb {
     },
 }
 
+#[derive(Args)]
+struct Undo {
+    /// The cluster.
+    cluster: String,
+    /// The keys: key=KEY, prefix=PREFIX, namespace/NAME or crd/NAME.
+    what: String,
+    /// The moment whose values come back: a revision; with spec.history also a time in RFC 3339, or an age such as 2h. Default: just
+    /// before the last deletion.
+    #[arg(long)]
+    at: Option<String>,
+    /// Also change and delete keys, so that all are as at that moment.
+    #[arg(long)]
+    exact: bool,
+    /// Only show the plan.
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not ask.
+    #[arg(long, short)]
+    yes: bool,
+    /// Kinds of Kubernetes that come back although controllers make them anew, such as pods.
+    #[arg(long, value_delimiter = ',')]
+    with: Vec<String>,
+    /// Kinds of Kubernetes that do not come back, such as jobs.
+    #[arg(long, value_delimiter = ',')]
+    without: Vec<String>,
+    /// Write encrypted values of Kubernetes even if no current value has their encryption key.
+    #[arg(long)]
+    trust_encryption_keys: bool,
+}
+
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let _ = rustls::crypto::ring::default_provider().install_default();
@@ -210,6 +252,8 @@ async fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
         Verb::Restore { backup, accept_data_loss, no_safety_backup, .. } => {
             plugin.restore_in_place(&backup, accept_data_loss, !no_safety_backup).await?;
         }
+        Verb::Undo(undo) => plugin.undo(undo).await?,
+        Verb::Log { cluster, what, since } => return plugin.log(&cluster, what, since).await,
         Verb::Ui { cluster } => plugin.ui(&cluster).await?,
         Verb::Shell { cluster, user, command } => {
             return plugin.shell(&cluster, user.as_deref(), &command).await;
@@ -318,22 +362,91 @@ impl Plugin {
             .list(&ListParams::default().labels(OPERATOR_LABEL))
             .await
             .context("cannot find the operator; set --operator-namespace")?;
-        let is_running = |pod: &Pod| {
-            let phase = pod.status.as_ref().and_then(|s| s.phase.as_deref());
-            phase == Some("Running")
-        };
         let pod = pods.iter().find(|pod| is_running(pod)).ok_or_else(|| {
             anyhow!("no Pod of the operator runs; use --local to plan without it")
         })?;
-        let status = Command::new("kubectl")
-            .args(["exec", "--container=operator", "--namespace"])
-            .arg(pod.namespace().unwrap_or_default())
-            .arg(pod.name_any())
-            .args(["--", "metastore-operator"])
-            .args(words)
-            .status()
-            .context("kubectl cannot be started")?;
-        Ok(code_of(status))
+        execute(pod, "operator", ["metastore-operator"].into_iter().chain(words))
+    }
+
+    /// Runs a dry run, asks, and then runs the undo to the revision of that plan.
+    async fn undo(&self, wanted: Undo) -> anyhow::Result<()> {
+        let cluster = &wanted.cluster;
+        self.cluster(cluster).await?;
+        let mut undo = UndoTask {
+            what: wanted.what,
+            at: wanted.at.map(fixed_moment),
+            exact: wanted.exact,
+            dry_run: wanted.dry_run || !wanted.yes,
+            with: wanted.with,
+            without: wanted.without,
+            trust_encryption_keys: wanted.trust_encryption_keys,
+        };
+        let plan = self.run_undo(cluster, &undo).await?;
+        if wanted.dry_run || wanted.yes || plan.create + plan.change + plan.delete == 0 {
+            return Ok(());
+        }
+        eprint!("Go on? ");
+        let mut line = String::new();
+        std::io::stdin().read_line(&mut line)?;
+        if !matches!(line.trim(), "y" | "yes") {
+            bail!("the reply is not yes: nothing was written");
+        }
+        undo.dry_run = false;
+        // A time stays: after a restore, two timelines may have its revision.
+        undo.at.get_or_insert(plan.revision.to_string());
+        self.run_undo(cluster, &undo).await.map(drop)
+    }
+
+    /// Makes a task, and prints the text of its report.
+    async fn run_undo(&self, cluster: &str, undo: &UndoTask) -> anyhow::Result<UndoStatus> {
+        let verb = if undo.dry_run { "plan" } else { "undo" };
+        let spec = TaskSpec { undo: Some(undo.clone()), ..task(cluster) };
+        let status = self.end_of(&self.create_task(verb, spec).await?).await?;
+        if let Some(report) = &status.undo {
+            println!("{}", report.text.trim_end());
+        }
+        match status.undo {
+            Some(report) if status.phase == JobPhase::Succeeded => Ok(report),
+            _ => bail!("{}", status.result.unwrap_or_default()),
+        }
+    }
+
+    /// Runs `metastore-history log` in a Pod that keeps the history: it has the credentials of the store. Runs it on this
+    /// machine if the cluster has no history.
+    async fn log(
+        &self,
+        name: &str,
+        what: String,
+        since: Option<String>,
+    ) -> anyhow::Result<ExitCode> {
+        let mut words = vec!["metastore-history".to_owned(), "log".to_owned(), what];
+        words.extend(since.map(|since| format!("--since={since}")));
+        if self.cluster(name).await?.spec.history.is_none() {
+            return self.shell(name, None, &words).await;
+        }
+        let pods: Api<Pod> = Api::namespaced(self.client.clone(), &self.namespace);
+        let labels = format!(
+            "{}={name},app.kubernetes.io/component={}",
+            names::CLUSTER_LABEL,
+            names::HISTORY
+        );
+        let pods = pods.list(&ListParams::default().labels(&labels)).await?;
+        let pod = pods.iter().find(|pod| is_running(pod)).ok_or_else(|| {
+            anyhow!(
+                "no Pod of the Deployment {} runs; see `kubectl metastore status {name}`",
+                names::history(name)
+            )
+        })?;
+        let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
+        let keepers = containers.filter(|container| container.name == names::HISTORY);
+        for flag in keepers.flat_map(|container| container.args.iter().flatten()) {
+            match flag.split_once('=') {
+                Some(("--to", location)) => words.push(format!("--from={location}")),
+                Some(("--age-key-file" | "--scratch-dir", _)) => words.push(flag.clone()),
+                _ => {}
+            }
+        }
+        execute(pod, names::HISTORY, words.iter().map(String::as_str))
     }
 
     async fn backup(&self, cluster: &str, claim: &str, wait: bool) -> anyhow::Result<()> {
@@ -501,11 +614,16 @@ impl Plugin {
         if !wait {
             return Ok(());
         }
+        said(&self.end_of(&name).await?)
+    }
+
+    /// Waits for the end of a task, and prints what the task waits for.
+    async fn end_of(&self, name: &str) -> anyhow::Result<TaskStatus> {
         let mut last = None;
         loop {
-            let status = self.tasks().get(&name).await?.status.unwrap_or_default();
+            let status = self.tasks().get(name).await?.status.unwrap_or_default();
             if status.finished_at.is_some() {
-                return said(&status);
+                return Ok(status);
             }
             if status.result != last {
                 last = status.result;
@@ -615,6 +733,35 @@ impl Plugin {
         let found = api.get_opt(name).await?;
         found.ok_or_else(|| anyhow!("there is no Secret {}/{name}", self.namespace))
     }
+}
+
+/// Turns an age into a time, so that plan and undo have the same moment.
+fn fixed_moment(moment: String) -> String {
+    let age = DurationText(moment.clone()).parse();
+    let time = age.and_then(|age| Timestamp::now().checked_sub(age).ok());
+    time.map_or(moment, |time| time.to_string())
+}
+
+fn is_running(pod: &Pod) -> bool {
+    let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
+    phase == Some("Running") && pod.metadata.deletion_timestamp.is_none()
+}
+
+/// Runs a command in a container.
+fn execute<'a>(
+    pod: &Pod,
+    container: &str,
+    command: impl Iterator<Item = &'a str>,
+) -> anyhow::Result<ExitCode> {
+    let status = Command::new("kubectl")
+        .args(["exec", "--container", container, "--namespace"])
+        .arg(pod.namespace().unwrap_or_default())
+        .arg(pod.name_any())
+        .arg("--")
+        .args(command)
+        .status()
+        .context("kubectl cannot be started")?;
+    Ok(code_of(status))
 }
 
 /// Prints the result of a finished task.

@@ -134,7 +134,7 @@ pub(crate) async fn artifact(
     };
     let status = backup.status.unwrap_or_default();
     Ok(match status.artifact {
-        Some(artifact) => Ok(RestoreSource { store: backup.spec.store, artifact }),
+        Some(artifact) => Ok(RestoreSource::of_artifact(backup.spec.store, &artifact)),
         None => Err(format!("the backup {name} is not complete")),
     })
 }

@@ -30,18 +30,20 @@ pub(crate) fn clients_of(
                 false => address,
             };
             // A member that has not restarted yet uses the protocol of its own configuration; TLS where it can.
-            let is_encrypted = maps
-                .get(&member.name)
-                .and_then(|map| map.data.as_ref()?.get(CONFIG_FILE))
-                .map_or(cluster.client_scheme() == "https", |file| {
-                    file.contains("listen-client-urls: \"https")
-                });
+            let is_encrypted =
+                serves_tls(&member.name, maps).unwrap_or(cluster.client_scheme() == "https");
             let (scheme, tls) = if is_encrypted { ("https", tls) } else { ("http", None) };
             let url = format!("{scheme}://{address}:{}", context.client_port);
             let client = MemberClient::new(&url, &cluster.host(&member.name), tls).ok()?;
             Some((member.name.clone(), client))
         })
         .collect()
+}
+
+/// Whether the configuration of a member has TLS for clients. `None`: it has no configuration.
+pub(crate) fn serves_tls(member: &str, maps: &BTreeMap<String, ConfigMap>) -> Option<bool> {
+    let file = maps.get(member)?.data.as_ref()?.get(CONFIG_FILE)?;
+    Some(file.contains("listen-client-urls: \"https"))
 }
 
 /// Logs in where the spec asks for authentication, or did so once. Returns whether authentication is on, if a member has

@@ -12,6 +12,7 @@ use metastore_operator_core::{MemberObservation, MemberPhase, PodObservation, Pr
 use metastore_operator_resources::{CONFIG_FILE, Cluster, MemberStart, config_map, join_list};
 
 use super::Children;
+use super::calls::serves_tls;
 use super::volumes::claim;
 use crate::waiting::{last_warning, waiting_reason, whole_waiting_reason};
 
@@ -50,6 +51,7 @@ pub(crate) fn member(
                 && !set.owner_references().iter().any(|owner| owner.uid == cluster.uid)),
         join_list,
         lacks_config: false,
+        lacks_tls: serves_tls(&name, maps) == Some(false),
         refusal: None,
         templated_at: templated_at(set),
         defragmented_at: annotation(DEFRAGMENTED_ANNOTATION).and_then(|time| time.parse().ok()),

@@ -2,7 +2,7 @@
 
 use futures::future::try_join_all;
 use metastore_operator_core::Observation;
-use metastore_operator_resources::{Cluster, shared_objects};
+use metastore_operator_resources::{Cluster, history_objects, shared_objects};
 
 use super::secrets::{Passwords, wanted_passwords};
 use crate::context::Context;
@@ -19,7 +19,9 @@ pub(crate) fn wanted_objects(
             list.iter().filter(|member| !member.is_learner).count()
         });
     let may_serve = seen.may_serve_clients(cluster.spec);
-    let objects = shared_objects(cluster, voters, may_serve, context.capabilities());
+    let mut objects = shared_objects(cluster, voters, may_serve, context.capabilities());
+    let uses_tls = seen.service_uses_tls(cluster.spec);
+    objects.extend(history_objects(cluster, uses_tls, &seen.history.secrets_hash));
     objects.into_iter().map(kubernetes::with_hash).collect()
 }
 

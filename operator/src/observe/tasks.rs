@@ -10,7 +10,7 @@ use metastore_operator_resources::{Cluster, claim};
 
 use super::backups::artifact;
 use crate::context::Context;
-use crate::job_state::job_state;
+use crate::job_state::{job_state, undo_state};
 use crate::kubernetes::{list_if_defined, refusal, uid_of};
 
 pub(crate) async fn observe(
@@ -28,15 +28,31 @@ pub(crate) async fn observe(
         })
         .collect();
     tasks.sort_by_key(|task| (task.creation_timestamp().map(|time| time.0), task.name_any()));
-    Ok(tasks
-        .into_iter()
-        .map(|task| TaskObservation {
-            name: task.name_any(),
-            uid: uid_of(&task),
+    let mut observed = Vec::new();
+    for task in tasks {
+        let uid = uid_of(&task);
+        let job = match task.spec.undo {
+            Some(_) => {
+                undo_state(&context.client, cluster.namespace, &undo_job(cluster.name, &uid), &uid)
+                    .await?
+            }
+            None => JobState::Missing,
+        };
+        let name = task.name_any();
+        observed.push(TaskObservation {
+            name,
+            uid,
             status: task.status.unwrap_or_default(),
             spec: task.spec,
-        })
-        .collect())
+            job,
+        });
+    }
+    Ok(observed)
+}
+
+/// Name of the Job of an undo.
+pub(crate) fn undo_job(cluster: &str, task_uid: &str) -> String {
+    format!("{}-undo", safety_backup(cluster, task_uid))
 }
 
 /// Name of the backup that is made before a task gives the present data up.

@@ -4,5 +4,6 @@
 
 mod agent;
 mod certificates;
+mod history;
 mod parts;
 mod reconcile;

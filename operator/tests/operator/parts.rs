@@ -39,7 +39,7 @@ fn an_identity_is_read_as_it_was_written() {
             task: "back".into(),
             cluster_id: 7,
             storage_bytes: 1 << 30,
-            source: RestoreSource { store: BackupStore::default(), artifact: "n/a/1/b.db".into() },
+            source: RestoreSource::of_artifact(BackupStore::default(), "n/a/1/b.db"),
             min_revision: 5,
             is_clearing: true,
         }),
@@ -222,8 +222,10 @@ fn conditions_are_numbers_until_the_cluster_is_gone_or_sleeps() {
     }
     telemetry.cluster_seen("n", "c", &[condition("Available", "False", "Hibernated")]);
     assert!(!telemetry.text().contains("condition=\"Available\""));
+    telemetry.cluster_seen("n", "c", &[condition("BackupHealthy", "False", "HistoryBehind")]);
+    assert!(telemetry.text().contains("history_behind{cluster=\"c\",namespace=\"n\"} 1"));
     telemetry.cluster_forgotten("n", "c");
-    assert!(!telemetry.text().contains("cluster_condition{"));
+    assert!(!telemetry.text().contains("cluster=\"c\""));
 }
 
 #[tokio::test(start_paused = true)]

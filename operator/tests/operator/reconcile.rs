@@ -25,6 +25,7 @@ use serde_json::{Value, json};
 use tokio::sync::Notify;
 
 mod following;
+mod history;
 mod jobs;
 mod lives;
 mod members;
@@ -52,6 +53,8 @@ struct World {
     /// By the names of their Pods.
     running: BTreeMap<String, Running>,
     addresses: Addresses,
+    /// Pods that are no members.
+    other_pods: Vec<Value>,
     /// A webhook writes these fields into the object with this path.
     webhook: Option<(&'static str, Value)>,
     /// A container of a service mesh keeps the Pods of Jobs running.
@@ -118,7 +121,8 @@ impl Server {
             let waiting = json!({"reason": "CrashLoopBackOff", "message": format!("look {look}")});
             pod["status"]["containerStatuses"][0]["state"]["waiting"] = waiting;
         }
-        let items: Vec<_> = world.all(plural).map(|(_, object)| object.clone()).collect();
+        let mut items: Vec<_> = world.all(plural).map(|(_, object)| object.clone()).collect();
+        items.extend(world.other_pods.iter().filter(|_| plural == "pods").cloned());
         json!({"apiVersion": "v1", "kind": "List", "metadata": {}, "items": items})
     }
 
@@ -393,7 +397,12 @@ async fn answer(server: &Arc<Server>, request: Request) -> Response {
     let (parts, body) = request.into_parts();
     let path = parts.uri.path().to_owned();
     let body = axum::body::to_bytes(body, BODY_BYTES_MAX).await.unwrap();
-    let body: Value = serde_json::from_slice(&body).unwrap_or_default();
+    let mut body: Value = serde_json::from_slice(&body).unwrap_or_default();
+    if let Some(start) = body["metadata"]["generateName"].as_str() {
+        let uid = server.changes.lock().len().to_string();
+        let metadata = json!({"name": format!("{start}{uid}"), "uid": uid});
+        merge(&mut body["metadata"], metadata);
+    }
     let Some((_, rest)) = path.split_once("/namespaces/n/") else {
         return StatusCode::NOT_FOUND.into_response();
     };

@@ -125,6 +125,14 @@ pub struct BackupStore {
 }
 
 impl BackupStore {
+    /// Name of the Secret with the credentials. `None`: the store needs none, or the Pod has an identity.
+    pub fn credentials_secret(&self) -> Option<&str> {
+        let s3 = self.s3.as_ref().map(|s3| &s3.credentials_secret_ref);
+        let gcs = self.gcs.as_ref().map(|gcs| &gcs.credentials_secret_ref);
+        let azure = self.azure.as_ref().map(|azure| &azure.credentials_secret_ref);
+        Some(&s3.or(gcs).or(azure)?.as_ref()?.name)
+    }
+
     /// The end of the names of artifacts. It says how they are read.
     pub fn artifact_suffix(&self) -> &'static str {
         match (self.compression, &self.encryption_key_ref) {

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::backup::{BackupStore, JobPods, ScratchSpec};
 use crate::cluster_status::ClusterStatus;
+use crate::history::{HistorySpec, MOMENT_PATTERN};
 use crate::scalars::{DurationText, QuantityText};
 use crate::shared::{LocalReference, RetainPolicy};
 
@@ -119,7 +120,7 @@ pub struct ClusterSpec {
     /// Settings of all Pods of the cluster: members, backups and restores. Mutable; members restart one by one.
     #[serde(default)]
     pub pods: PodsSpec,
-    /// The Pods that make, verify and delete backups. The first member of a restored cluster has the same resources and scratch
+    /// The Pods that work on backups and on the history. The first member of a restored cluster has the same resources and scratch
     /// space while it restores. Mutable: a change applies to new Pods.
     #[serde(default)]
     pub jobs: JobsSpec,
@@ -146,6 +147,10 @@ pub struct ClusterSpec {
     /// Regular maintenance.
     #[serde(default)]
     pub maintenance: MaintenanceSpec,
+    /// Keep every change in a store, for the task `undo` and for restores to any moment. Absent: changes are gone after a
+    /// compaction. Mutable. The files stay when you remove this field or the cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub history: Option<HistorySpec>,
     /// The Service for clients.
     #[serde(default)]
     pub service: ServiceSpec,
@@ -348,7 +353,7 @@ pub struct RestoreBootstrap {
     /// A complete MetaStoreBackup in the same namespace.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup_ref: Option<LocalReference>,
-    /// An artifact in a store. It needs no MetaStoreBackup.
+    /// An artifact or a history in a store. It needs no MetaStoreBackup.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub source: Option<RestoreSource>,
     /// Number to add to every revision, so that clients of the old cluster never see a revision twice.
@@ -364,15 +369,43 @@ fn default_bump_revision() -> i64 {
     DEFAULT_BUMP_REVISION
 }
 
-/// An artifact in a store.
-#[derive(JsonSchema, Clone, Debug, Deserialize, PartialEq, Serialize)]
+/// An artifact in a store, or a moment of a history.
+#[derive(KubeSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
+#[x_kube(crates(kube_core = "::kube_core"))]
+#[x_kube(validation = Rule::new("has(self.artifact) != has(self.history)").message("exactly one of artifact and history must be set"))]
+#[x_kube(validation = Rule::new("!has(self.at) || has(self.history)").message("at needs history: an artifact has only one moment").field_path(".at"))]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreSource {
     /// The store.
     pub store: BackupStore,
     /// Path of the artifact below the store's prefix, as in a backup's `status.artifact`.
+    #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024))]
-    pub artifact: String,
+    pub artifact: Option<String>,
+    /// `<namespace>/<cluster>` of a cluster that has or had this store in `spec.history`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(regex(pattern = r"^[a-z0-9][-a-z0-9]*/[a-z0-9][-.a-z0-9]*$"), length(max = 128))]
+    pub history: Option<String>,
+    /// The moment of that history: a revision in quotes, or a time such as `2026-12-20T12:00:00Z`. Absent: the newest one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(regex(pattern = MOMENT_PATTERN), length(max = 64))]
+    pub at: Option<String>,
+}
+
+impl RestoreSource {
+    /// The artifact with this path.
+    pub fn of_artifact(store: BackupStore, artifact: &str) -> Self {
+        Self { store, artifact: Some(artifact.to_owned()), history: None, at: None }
+    }
+
+    /// Returns its name in messages and in the identity of a restored cluster.
+    pub fn title(&self) -> String {
+        match (&self.history, &self.at) {
+            (Some(history), Some(at)) => format!("the history of {history} at {at}"),
+            (Some(history), None) => format!("the history of {history}"),
+            (None, _) => self.artifact.clone().unwrap_or_default(),
+        }
+    }
 }
 
 /// The volume of each member.

@@ -5,6 +5,8 @@ use kube_derive::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::history::HistoryStatus;
+
 /// The last observed state.
 #[derive(KubeSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[x_kube(crates(kube_core = "::kube_core"))]
@@ -65,6 +67,9 @@ pub struct ClusterStatus {
     /// Backups of this cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupSummary>,
+    /// The history in the store. Absent: `spec.history` is not set.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub history: Option<HistoryStatus>,
     /// Certificates.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub certificates: Option<CertificatesStatus>,

@@ -16,7 +16,7 @@ pub const ALL_MEMBERS_UPDATED: &str = "AllMembersUpdated";
 pub const CLUSTER_ID_CONSISTENT: &str = "ClusterIDConsistent";
 /// No alarm is raised and there is head-room.
 pub const STORAGE_HEALTHY: &str = "StorageHealthy";
-/// The last backup is recent and verified.
+/// The last backup is recent and verified, and so is the history.
 pub const BACKUP_HEALTHY: &str = "BackupHealthy";
 /// Handshakes succeed and no certificate expires soon.
 pub const CERTIFICATES_READY: &str = "CertificatesReady";
@@ -144,6 +144,10 @@ pub mod reasons {
     pub const JOB_WAITS: &str = "JobWaits";
     /// The last backup failed.
     pub const BACKUP_FAILED: &str = "BackupFailed";
+    /// Changes have not reached the store of the history for a minute.
+    pub const HISTORY_BEHIND: &str = "HistoryBehind";
+    /// Less than a day ago, changes were compacted before they reached the store of the history, or the cluster was restored.
+    pub const HISTORY_HOLE: &str = "HistoryHole";
     /// TLS is off.
     pub const DISABLED: &str = "Disabled";
     /// A certificate expires soon and was not renewed.

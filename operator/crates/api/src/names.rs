@@ -9,7 +9,7 @@ pub const CLUSTER_LABEL: &str = "metastore.io/cluster";
 pub const MEMBER_LABEL: &str = "metastore.io/member";
 /// Label on Backups: the schedule that made them.
 pub const SCHEDULE_LABEL: &str = "metastore.io/schedule";
-/// Label on Jobs and their Pods: what they do (`backup`, `verify`).
+/// Label on Jobs and their Pods: what they do (such as `backup`, `verify` or `undo`).
 pub const PURPOSE_LABEL: &str = "metastore.io/purpose";
 /// Label with which every child is found.
 pub const MANAGED_BY_LABEL: &str = "app.kubernetes.io/managed-by";
@@ -49,6 +49,19 @@ pub const SERVER_CONTAINER: &str = "metastore";
 
 /// Name of the container that works on a backup.
 pub const AGENT_CONTAINER: &str = "agent";
+
+/// Name of the container that keeps the history, and the label `app.kubernetes.io/component` of its Pod.
+pub const HISTORY: &str = "history";
+
+/// The Deployment that keeps the history, and its NetworkPolicy.
+pub fn history(cluster: &str) -> String {
+    format!("{cluster}-{HISTORY}")
+}
+
+/// The Job that test-restores the history once a day.
+pub fn history_trial(cluster: &str) -> String {
+    format!("{}-trial", history(cluster))
+}
 
 /// The headless Service through which members find each other.
 pub fn peer_service(cluster: &str) -> String {

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::backup::JobPhase;
 use crate::cluster::RestoreSource;
+use crate::history::{UndoStatus, UndoTask};
 use crate::scalars::DurationText;
 use crate::shared::LocalReference;
 
@@ -30,7 +31,7 @@ use crate::shared::LocalReference;
     printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp")
 )]
 #[x_kube(crates(kube_core = "::kube_core"))]
-#[x_kube(validation = Rule::new("[has(self.defrag), has(self.compact), has(self.moveLeader), has(self.replaceMember), has(self.recoverQuorum), has(self.restoreInPlace), has(self.verifyConsistency), has(self.takeConnections), has(self.returnConnections), has(self.takeover)].filter(x, x).size() == 1").message("exactly one of defrag, compact, moveLeader, replaceMember, recoverQuorum, restoreInPlace, verifyConsistency, takeConnections, returnConnections and takeover must be set"))]
+#[x_kube(validation = Rule::new("[has(self.defrag), has(self.compact), has(self.moveLeader), has(self.replaceMember), has(self.recoverQuorum), has(self.restoreInPlace), has(self.verifyConsistency), has(self.takeConnections), has(self.returnConnections), has(self.takeover), has(self.undo)].filter(x, x).size() == 1").message("exactly one of defrag, compact, moveLeader, replaceMember, recoverQuorum, restoreInPlace, verifyConsistency, takeConnections, returnConnections, takeover and undo must be set"))]
 #[x_kube(validation = Rule::new("self == oldSelf").message("a task is immutable; make a new one"))]
 #[serde(rename_all = "camelCase")]
 pub struct TaskSpec {
@@ -69,8 +70,12 @@ pub struct TaskSpec {
     /// authoritative.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub takeover: Option<TakeoverTask>,
-    /// Seconds after its end when this object is deleted. Tasks with `restoreInPlace`, `recoverQuorum` and `takeover` stay
-    /// until you delete them, because a GitOps tool could create and run them again.
+    /// Bring deleted keys back into the running cluster. Without `spec.history`, only changes that are not compacted yet can
+    /// be undone. It needs a quorum, and waits for no other task.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub undo: Option<UndoTask>,
+    /// Seconds after its end when this object is deleted. Tasks with `restoreInPlace`, `recoverQuorum`, `takeover`, or `undo`
+    /// without `dryRun`, stay until you delete them, because a GitOps tool could create and run them again.
     #[serde(default = "default_ttl_seconds")]
     #[schemars(range(min = 0))]
     pub ttl_seconds_after_finished: i64,
@@ -79,7 +84,10 @@ pub struct TaskSpec {
 impl TaskSpec {
     /// Whether the task must not run again when a tool creates it again.
     pub fn runs_once(&self) -> bool {
-        self.restore_in_place.is_some() || self.recover_quorum.is_some() || self.takeover.is_some()
+        self.restore_in_place.is_some()
+            || self.recover_quorum.is_some()
+            || self.takeover.is_some()
+            || self.undo.as_ref().is_some_and(|undo| !undo.dry_run)
     }
 }
 
@@ -172,7 +180,7 @@ pub struct RestoreInPlaceTask {
     /// A complete MetaStoreBackup in the same namespace.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup_ref: Option<LocalReference>,
-    /// An artifact in a store. It needs no MetaStoreBackup.
+    /// An artifact or a history in a store. It needs no MetaStoreBackup.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub source: Option<RestoreSource>,
     /// Back up the current data first, into the same store. Skipped while there is no quorum.
@@ -205,6 +213,9 @@ pub struct TaskStatus {
     /// Result, in words. While the task is Pending: the reason.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub result: Option<String>,
+    /// Plan and outcome of `undo`. Absent: its Job has not reported them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub undo: Option<UndoStatus>,
     /// When it began.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub started_at: Option<Time>,

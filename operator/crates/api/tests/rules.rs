@@ -61,7 +61,19 @@ fn cases() -> Vec<Case> {
         spec
     };
     let may = |permission: &Value| json!({"clusterRef": a, "permissions": [permission]});
+    let history = |field: &str, value: &str| json!({"history": {"store": bucket, field: value}});
+    let new_from = |source: Value| json!({"bootstrap": {"restore": {"source": source}}});
+    let back_to = |source: Value| json!({"clusterRef": a, "restoreInPlace": {"acceptDataLoss": "1", "source": source}});
+    let moment = || json!({"store": claim, "history": "n/c", "at": "7"});
+    let nothing = || json!({"store": claim});
+    let artifact_at = || json!({"store": claim, "artifact": "x", "at": "7"});
     vec![
+        always(CLUSTER, "keep must be at least", history("keep", "1h"), history("keep", "59m")),
+        always(CLUSTER, "interval must be", history("interval", "1s"), history("interval", "61s")),
+        always(CLUSTER, "exactly one of artifact and", new_from(moment()), new_from(nothing())),
+        always(CLUSTER, "at needs history", new_from(moment()), new_from(artifact_at())),
+        always(TASK, "exactly one of artifact and", back_to(moment()), back_to(nothing())),
+        always(TASK, "at needs history", back_to(moment()), back_to(artifact_at())),
         always(
             CLUSTER,
             "the name must not be longer than 46",

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use metastore_operator_api::JobPhase;
+use metastore_operator_api::{JobPhase, UndoStatus};
 
 use crate::observation::{Alarm, BadTemplate, RestoreRecord};
 
@@ -161,6 +161,8 @@ pub enum Action {
         /// The step.
         step: TaskStep,
     },
+    /// Start the Job that test-restores the history.
+    VerifyHistory,
     /// Add or remove the finalizer.
     SetFinalizer {
         /// Whether it exists.
@@ -219,17 +221,19 @@ impl Action {
 
 impl Action {
     /// Returns whether each failure doubles the pause before the next try. Members need none of these actions to serve. A webhook may
-    /// refuse the first two, and the others are much work for a member.
+    /// refuse those that write objects, and the others are much work for a member.
     pub fn pauses_after_failure(&self) -> bool {
         matches!(
             self,
             Self::ApplyStaticObjects
                 | Self::GrowClaim { .. }
+                | Self::VerifyHistory
                 | Self::CompactForSpace { .. }
                 | Self::Defragment { .. }
                 | Self::Task {
                     step: TaskStep::Defragment(_)
                         | TaskStep::Compact(_)
+                        | TaskStep::StartUndo
                         | TaskStep::VerifyConsistency,
                     ..
                 }
@@ -259,7 +263,7 @@ impl Action {
             // Forming is the most dangerous act of all: it makes an empty cluster.
             | Self::CreateMember { start: Start::Form, .. }
             | Self::CreateIdentity { .. } => true,
-            Self::Task { step, .. } => !matches!(step, TaskStep::Finish { .. } | TaskStep::Begin),
+            Self::Task { step, .. } => !matches!(step, TaskStep::Finish { .. } | TaskStep::FinishUndo { .. } | TaskStep::Begin | TaskStep::Note(_)),
             Self::Wait(_)
             | Self::AdoptIdentity { .. }
             | Self::UpdateIdentity(_)
@@ -274,6 +278,7 @@ impl Action {
             | Self::UpdatePeerUrl { .. }
             | Self::EnableAuth
             | Self::SetRootPassword
+            | Self::VerifyHistory
             | Self::SetFinalizer { .. } => false,
         }
     }
@@ -346,6 +351,19 @@ pub enum TaskStep {
     TryRestore,
     /// Back up the present data before it is given up.
     BackUpFirst,
+    /// Start the Job of an undo.
+    StartUndo,
+    /// Note that it runs, and what it waits for.
+    Note(Option<String>),
+    /// Write how an undo ended.
+    FinishUndo {
+        /// Succeeded or Failed.
+        phase: JobPhase,
+        /// In words.
+        result: String,
+        /// The report of its Job.
+        report: UndoStatus,
+    },
     /// Write how it ended.
     Finish {
         /// Succeeded, Failed or Rejected.

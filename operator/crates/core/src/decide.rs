@@ -10,7 +10,7 @@ use metastore_operator_api::ClusterSpec;
 
 use crate::action::Action;
 use crate::observation::Observation;
-use crate::rules::{life, membership, recovery, restore, rollout, start, storage, tasks};
+use crate::rules::{history, life, membership, recovery, restore, rollout, start, storage, tasks};
 use crate::status::status;
 use crate::step::{Context, Decision, Part, Step};
 
@@ -34,6 +34,8 @@ const RULES: &[(Part, Rule)] = &[
     (Part::Cluster, start::form_cluster),
     (Part::Cluster, life::hibernate),
     (Part::Cluster, recovery::run_survivor_alone),
+    // Before all work on members: the next compaction may remove the values that it needs.
+    (Part::Jobs, history::run_undo),
     (Part::Members, start::forbid_second_join),
     (Part::Members, start::restore_config),
     (Part::Members, life::scale_members),
@@ -61,6 +63,7 @@ const RULES: &[(Part, Rule)] = &[
     (Part::Members, rollout::note_good_spec),
     (Part::Members, tasks::run_task),
     (Part::Members, storage::defragment),
+    (Part::Jobs, history::verify_history),
 ];
 
 /// Decides. Pure: the same arguments give the same decision.

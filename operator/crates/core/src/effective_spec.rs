@@ -122,6 +122,7 @@ impl EffectiveSpec {
             hibernated: self.spec.hibernated,
             deletion: self.spec.deletion.clone(),
             recovery: self.spec.recovery.clone(),
+            history: self.spec.history.clone(),
             ..good
         };
         good.storage.retain = self.spec.storage.retain.clone();

@@ -1,8 +1,9 @@
 //! Jobs for backups: what they do, how they stand, and what they leave.
 
+use metastore_operator_api::UndoStatus;
 use serde::{Deserialize, Serialize};
 
-/// Purpose of a Job.
+/// Purpose of a backup's Job.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum JobPurpose {
     /// It reads the data from a member and stores it.
@@ -25,9 +26,10 @@ impl JobPurpose {
 }
 
 /// How a Job stands.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub enum JobState {
     /// There is none.
+    #[default]
     Missing,
     /// It has not ended.
     Running,
@@ -48,6 +50,8 @@ pub enum JobReport {
     Verify(VerifyReport),
     /// Of [`JobPurpose::Delete`].
     Deleted,
+    /// Of the Job of an undo.
+    Undo(UndoStatus),
     /// It is gone with the Pod: what was found instead.
     Lost(String),
 }

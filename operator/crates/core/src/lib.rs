@@ -22,6 +22,7 @@ mod backup_schedule;
 mod classify;
 mod decide;
 mod effective_spec;
+mod history;
 mod identity;
 mod job;
 mod observation;

@@ -91,6 +91,8 @@ pub struct Observation {
     pub restore: Option<RestoreObservation>,
     /// Backups of the cluster.
     pub backups: BackupsObservation,
+    /// The Pods that keep its history, and its test restore.
+    pub history: HistoryObservation,
 }
 
 impl Observation {
@@ -110,6 +112,11 @@ impl Observation {
         let identity = self.identity.as_ref();
         let is_formed = identity.is_some_and(|identity| identity.cluster_id.is_some());
         is_formed && !(spec.auth.enabled && self.is_auth_enabled == Some(false))
+    }
+
+    /// Whether Pods that call the Service use TLS. While TLS is switched on, the Service also leads to members without it.
+    pub fn service_uses_tls(&self, spec: &ClusterSpec) -> bool {
+        spec.tls.client.mode.is_encrypted() && !self.members.iter().any(|member| member.lacks_tls)
     }
 
     /// Whether root can get a new password: it has none yet, the operator's user can set it, or the members refuse all logins. Then
@@ -288,6 +295,8 @@ pub struct MemberObservation {
     pub join_list: Vec<(String, String)>,
     /// Its configuration is missing, or was changed by a user or another program.
     pub lacks_config: bool,
+    /// Its configuration has no TLS for clients.
+    pub lacks_tls: bool,
     /// When its space was last reclaimed.
     pub defragmented_at: Option<Timestamp>,
     /// When its StatefulSet got its template. `None`: not known.
@@ -491,6 +500,8 @@ pub struct TaskObservation {
     pub spec: TaskSpec,
     /// How far it is.
     pub status: TaskStatus,
+    /// The Job of an undo.
+    pub job: JobState,
 }
 
 /// Backups of the cluster.
@@ -508,4 +519,37 @@ pub struct BackupsObservation {
     pub last_failed: Option<String>,
     /// Name of a backup whose verification failed, if it is the newest one of its schedule.
     pub verification_failed: Option<String>,
+}
+
+/// The Pods that keep the history, and its test restore.
+#[derive(Clone, Debug, Default)]
+pub struct HistoryObservation {
+    /// The responses of the Pods.
+    pub reports: Vec<HistoryReport>,
+    /// Why a Pod does not respond, or why there is none. Empty: all of them respond.
+    pub problem: String,
+    /// Hash of the Secrets that the Pods use.
+    pub secrets_hash: String,
+    /// The Job of the test restore.
+    pub trial: JobState,
+}
+
+/// The response of `metastore-history keep` to `GET /status`.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct HistoryReport {
+    /// The oldest moment that can be restored. `None`: there is no snapshot yet.
+    pub from: Option<Timestamp>,
+    /// Every change up to this time is in the store.
+    pub until: Option<Timestamp>,
+    /// The newest revision in the store.
+    pub revision: i64,
+    /// Age of `until`, by the clock of the Pod.
+    pub lag_seconds: f64,
+    /// Number of holes.
+    pub holes: i64,
+    /// When the last one ended.
+    pub last_hole: Option<Timestamp>,
+    /// The last error. Empty: there is none.
+    pub error: String,
 }

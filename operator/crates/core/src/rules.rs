@@ -3,6 +3,7 @@
 //! A rule is a function that returns one step, or `None` when it has nothing to do. Its comment explains why the step is
 //! safe.
 
+pub(crate) mod history;
 pub(crate) mod life;
 pub(crate) mod membership;
 pub(crate) mod recovery;

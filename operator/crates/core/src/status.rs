@@ -11,6 +11,7 @@ use metastore_operator_api::{
 };
 
 use crate::classify::{Class, is_healthy, listed_of};
+use crate::history;
 use crate::observation::{AlarmKind, MemberObservation, MemberPhase, Observation};
 use crate::questions::{has_lost_volume, is_losing_volume, voters, why_down, why_slow};
 use crate::rules::rollout::{OTHERS_FIRST_TEXT, waits_for_other_clusters};
@@ -62,6 +63,7 @@ pub(crate) fn status(context: &Context<'_>, why: &Why) -> ClusterStatus {
         capacity: capacity(seen),
         alarms: alarms(seen),
         backup: backup(seen),
+        history: history::status(context),
         certificates: seen
             .certificates
             .is_enabled
@@ -252,7 +254,7 @@ fn all_conditions(context: &Context<'_>, why: &Why, status: &ClusterStatus) -> V
                 conditions::ALL_MEMBERS_UPDATED => all_members_updated(context),
                 conditions::CLUSTER_ID_CONSISTENT => cluster_id_consistent(context),
                 conditions::STORAGE_HEALTHY => storage_healthy(context, status),
-                conditions::BACKUP_HEALTHY => backup_healthy(context),
+                conditions::BACKUP_HEALTHY => backup_healthy(context, status),
                 conditions::CERTIFICATES_READY => certificates_ready(context),
                 _ => paused(context),
             };
@@ -517,7 +519,11 @@ fn storage_healthy(context: &Context<'_>, status: &ClusterStatus) -> Fact {
     }
 }
 
-fn backup_healthy(context: &Context<'_>) -> Fact {
+fn backup_healthy(context: &Context<'_>, status: &ClusterStatus) -> Fact {
+    let history = status.history.as_ref();
+    if let Some((reason, message)) = history.and_then(|history| history::fault(context, history)) {
+        return Fact::new(false, reason, message);
+    }
     let backups = &context.seen.backups;
     if let Some(name) = &backups.verification_failed {
         return Fact::new(false, reasons::VERIFICATION_FAILED, format!("see the backup {name}"));
@@ -526,7 +532,11 @@ fn backup_healthy(context: &Context<'_>) -> Fact {
         return Fact::new(false, reasons::BACKUP_FAILED, format!("see the backup {name}"));
     }
     if !backups.has_schedule {
-        return Fact::unknown(reasons::NO_SCHEDULE, "there is no MetaStoreBackupSchedule");
+        return match history.map(|history| &history.from) {
+            Some(Some(_)) => Fact::as_expected("the history is kept"),
+            Some(None) => Fact::unknown(reasons::UNKNOWN, "the history has not begun yet"),
+            None => Fact::unknown(reasons::NO_SCHEDULE, "there is no MetaStoreBackupSchedule"),
+        };
     }
     let is_late = backups.next_due.is_some_and(|due| {
         context.now > due && context.now.duration_since(due).as_hours() >= BACKUP_GRACE_HOURS

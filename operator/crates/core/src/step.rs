@@ -87,6 +87,8 @@ pub(crate) enum Part {
     Members,
     /// The sizes of the volumes.
     Volumes,
+    /// Jobs that call the cluster as its clients do.
+    Jobs,
     /// Nothing: other rules need not wait.
     Nothing,
 }

@@ -14,10 +14,13 @@ use metastore_operator_api::{
 };
 use metastore_operator_core::{
     Action, Alarm, AlarmKind, BadTemplate, ClaimObservation, Decision, EffectiveSpec, Identity,
-    IdentityChange, ListedMember, Login, MemberAnswer, MemberObservation, MemberPhase, Observation,
-    PodObservation, Probe, RestoreRecord, Rollouts, Start, Surroundings, TaskObservation, TaskStep,
-    change_identity, decide, why_task_waits,
+    IdentityChange, JobState, ListedMember, Login, MemberAnswer, MemberObservation, MemberPhase,
+    Observation, PodObservation, Probe, RestoreRecord, Rollouts, Start, Surroundings,
+    TaskObservation, TaskStep, change_identity, decide, why_task_waits,
 };
+
+#[path = "rules/history.rs"]
+mod history;
 
 const HASH: &str = "hash";
 
@@ -319,7 +322,7 @@ fn a_late_step_of_a_restore_changes_nothing() {
         task: "back".into(),
         cluster_id: 8,
         storage_bytes: 1 << 30,
-        source: RestoreSource { store: BackupStore::default(), artifact: "n/c/8/a.db".into() },
+        source: RestoreSource::of_artifact(BackupStore::default(), "n/c/8/a.db"),
         min_revision: 5,
         is_clearing: true,
     };
@@ -584,6 +587,7 @@ fn a_lost_majority_is_waited_for() {
 
 fn task(spec: TaskSpec) -> TaskObservation {
     TaskObservation {
+        job: JobState::Missing,
         uid: String::new(),
         name: "t".into(),
         spec: TaskSpec { cluster_ref: LocalReference { name: "c".into() }, ..spec },
@@ -1142,6 +1146,7 @@ fn a_slow_member_stays_while_the_fault_may_be_another() {
 fn a_task_that_moves_the_leader_anywhere_does_it_once() {
     let (spec, mut seen) = healthy(3);
     seen.tasks = vec![TaskObservation {
+        job: JobState::Missing,
         uid: String::new(),
         name: "t".into(),
         spec: TaskSpec {

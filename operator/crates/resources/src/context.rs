@@ -85,6 +85,12 @@ impl Cluster<'_> {
         client_url(self.client_scheme(), &self.host(member))
     }
 
+    /// Where Pods reach the Service for clients.
+    pub(crate) fn service_url(&self, uses_tls: bool) -> String {
+        let scheme = if uses_tls { "https" } else { "http" };
+        client_url(scheme, &format!("{}.{}.svc", self.name, self.namespace))
+    }
+
     /// Where clients reach a member: each way that it serves.
     pub fn client_urls(&self, member: &str) -> Vec<String> {
         let host = self.host(member);
@@ -156,9 +162,9 @@ impl Cluster<'_> {
     }
 
     /// The environment variable with which an agent logs in as the operator's user.
-    pub(crate) fn operator_password_variable(&self) -> Value {
+    pub(crate) fn operator_password_variable(&self, name: &str) -> Value {
         let secret = names::operator_secret(self.name);
-        password_variable("METASTORE_OPERATOR_PASSWORD", &secret)
+        password_variable(name, &secret)
     }
 
     /// Labels of everything that belongs to the cluster.

@@ -6,6 +6,7 @@
 
 mod config_file;
 mod context;
+mod history;
 mod jobs;
 mod member;
 mod pod;
@@ -15,6 +16,7 @@ pub use config_file::{
     CONFIG_FILE, CONFIG_FOLDER, DATA_FOLDER, MemberStart, VOLUME_FOLDER, config_file, join_list,
 };
 pub use context::{Cluster, Platform, TlsSecrets};
+pub use history::{history_objects, history_secrets, history_trial};
 pub use jobs::{JobMaker, JobOwner};
 pub use member::{
     SeedRestore, claim, config_map, member_template, mount_root_password, stateful_set,

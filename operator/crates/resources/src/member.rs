@@ -15,10 +15,7 @@ use crate::config_file::{
     member_config,
 };
 use crate::context::{Cluster, MEMBER};
-use crate::pod::{
-    agent_settings, container_security, labels, pod_security, pull_policy, scratch_mount,
-    scratch_volume, store_mounts,
-};
+use crate::pod::{Access, container_security, labels, pod_security, pull_policy};
 
 /// The server ends by itself long before; a leader transfers its leadership first.
 const TERMINATION_GRACE_SECONDS: i64 = 60;
@@ -301,7 +298,8 @@ fn prefer_apart(cluster: &Cluster<'_>, affinity: &mut Affinity) {
 /// nothing, so a restart restores nothing twice. It is like a Pod that has tried the backup: the same resources, and the same
 /// room for the artifact, which may have none beside the restored data.
 fn add_restore(cluster: &Cluster<'_>, member: &str, restore: &SeedRestore, pod: &mut Value) {
-    let mut settings = agent_settings(&restore.source.store, &restore.source.artifact);
+    let jobs = cluster.job_pods();
+    let mut access = Access::to_source(&jobs, &restore.source);
     for (key, value) in [
         ("dataFolder", json!(DATA_FOLDER)),
         ("name", json!(member)),
@@ -310,14 +308,10 @@ fn add_restore(cluster: &Cluster<'_>, member: &str, restore: &SeedRestore, pod: 
         ("bumpRevision", json!(restore.bump_revision)),
         ("minRevision", json!(restore.min_revision)),
     ] {
-        settings[key] = value;
+        access.settings[key] = value;
     }
-    let (mut mounts, mut volumes, environment) = store_mounts(&restore.source.store);
-    let jobs = cluster.job_pods();
-    volumes.push(scratch_volume(jobs.scratch.as_ref()));
-    mounts.push(scratch_mount());
-    let mut variables =
-        vec![json!({"name": "METASTORE_AGENT_SETTINGS", "value": settings.to_string()})];
+    access.add_settings_variable();
+    let Access { mut variables, environment, mut mounts, volumes, .. } = access;
     if cluster.spec.auth.enabled {
         variables.push(cluster.root_password_variable());
     }

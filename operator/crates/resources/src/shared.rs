@@ -61,6 +61,8 @@ pub fn unwanted_objects(
     let mut all = vec![
         ("policy/v1", "PodDisruptionBudget", name.clone()),
         ("networking.k8s.io/v1", "NetworkPolicy", name.clone()),
+        ("apps/v1", "Deployment", names::history(&name)),
+        ("networking.k8s.io/v1", "NetworkPolicy", names::history(&name)),
     ];
     if capabilities.prometheus {
         all.push(("monitoring.coreos.com/v1", "PodMonitor", name));
@@ -173,26 +175,13 @@ fn network_policy(cluster: &Cluster<'_>) -> Value {
     let port = |number: u16| json!({"port": number, "protocol": "TCP"});
     let ports = |first: u16, last: u16| json!({"port": first, "endPort": last, "protocol": "TCP"});
     let mut open = vec![port(names::CLIENT_PORT), port(names::METRICS_PORT)];
-    let labels = &cluster.spec.network_policy.client_pod_labels;
-    let others = if labels.is_empty() {
+    let others = if let Some(from) = allowed_clients(cluster) {
+        json!({"from": from, "ports": open})
+    } else {
         // Beside those two: some networks take a range for its first port alone.
         open.push(ports(1, names::PEER_PORT - 1));
         open.push(ports(names::PEER_PORT + 1, u16::MAX));
         json!({"ports": open})
-    } else {
-        let mut from = vec![
-            json!({"podSelector": {"matchLabels": labels}}),
-            // Backups.
-            json!({"podSelector": {"matchLabels": {(names::MANAGED_BY_LABEL): names::MANAGED_BY}}}),
-        ];
-        let namespace = &cluster.platform.operator_namespace;
-        if !namespace.is_empty() {
-            from.push(json!({
-                "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": namespace}},
-                "podSelector": {"matchLabels": {"app.kubernetes.io/name": "metastore-operator"}},
-            }));
-        }
-        json!({"from": from, "ports": open})
     };
     json!({
         "apiVersion": "networking.k8s.io/v1",
@@ -204,6 +193,27 @@ fn network_policy(cluster: &Cluster<'_>) -> Value {
             "ingress": [{"from": [{"podSelector": {"matchLabels": cluster.selector()}}]}, others],
         },
     })
+}
+
+/// Returns the Pods that may reach the ports for clients and metrics. `None`: all of them.
+pub(crate) fn allowed_clients(cluster: &Cluster<'_>) -> Option<Vec<Value>> {
+    let labels = &cluster.spec.network_policy.client_pod_labels;
+    if labels.is_empty() {
+        return None;
+    }
+    let mut from = vec![
+        json!({"podSelector": {"matchLabels": labels}}),
+        // Backups and the history.
+        json!({"podSelector": {"matchLabels": {(names::MANAGED_BY_LABEL): names::MANAGED_BY}}}),
+    ];
+    let namespace = &cluster.platform.operator_namespace;
+    if !namespace.is_empty() {
+        from.push(json!({
+            "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": namespace}},
+            "podSelector": {"matchLabels": {"app.kubernetes.io/name": "metastore-operator"}},
+        }));
+    }
+    Some(from)
 }
 
 /// Names and addresses for which the certificate towards clients is valid.

@@ -6,7 +6,7 @@
 
 use std::fmt::Write as _;
 
-use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Service};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
@@ -15,7 +15,8 @@ use metastore_operator_api::{
 };
 use metastore_operator_resources::{
     Capabilities, Cluster, JobMaker, JobOwner, MemberStart, Platform, SeedRestore, claim,
-    config_map, join_list, member_template, shared_objects, stateful_set, template_hash,
+    config_map, history_objects, history_secrets, history_trial, join_list, member_template,
+    shared_objects, stateful_set, template_hash, unwanted_objects,
 };
 use serde_json::{Value, json};
 
@@ -159,7 +160,7 @@ fn a_member_with_everything() {
         ..BackupStore::default()
     };
     let restore = SeedRestore {
-        source: RestoreSource { store, artifact: "data/prod/1/x.db".into() },
+        source: RestoreSource::of_artifact(store, "data/prod/1/x.db"),
         bump_revision: 1000,
         min_revision: 0,
     };
@@ -254,14 +255,13 @@ fn the_jobs_of_a_backup() {
                 namespace: "data",
             },
             pods: &cluster.job_pods(),
-            store: &store,
-            artifact: "data/prod/1/first.db.zst",
             platform: cluster.platform,
         };
+        let artifact = RestoreSource::of_artifact(store, "data/prod/1/first.db.zst");
         let jobs = [
-            maker.backup("first-backup", cluster, "prod-abcde"),
-            maker.verify("first-verify"),
-            maker.delete("first-delete"),
+            maker.backup("first-backup", &artifact, cluster, "prod-abcde"),
+            maker.verify("first-verify", &artifact),
+            maker.delete("first-delete", &artifact),
         ];
         let text = jobs.iter().map(|job| {
             serde_json::from_value::<Job>(job.clone()).unwrap();
@@ -277,7 +277,7 @@ fn the_jobs_of_a_backup() {
 fn a_restore_runs_like_the_jobs_that_made_and_tried_the_backup() {
     let store = BackupStore::default();
     let restore = SeedRestore {
-        source: RestoreSource { store: store.clone(), artifact: "a".into() },
+        source: RestoreSource::of_artifact(store, "a"),
         bump_revision: 0,
         min_revision: 0,
     };
@@ -298,14 +298,15 @@ fn a_restore_runs_like_the_jobs_that_made_and_tried_the_backup() {
                     namespace: "data",
                 },
                 pods: &cluster.job_pods(),
-                store: &store,
-                artifact: "a",
                 platform: cluster.platform,
             };
             let set = stateful_set(cluster, "a", "forming", 1, Some(&restore)).unwrap();
-            let [member, backup, trial] =
-                [set, maker.backup("b", cluster, "a"), maker.verify("trial")]
-                    .map(|object| object["spec"]["template"].clone());
+            let [member, backup, trial] = [
+                set,
+                maker.backup("b", &restore.source, cluster, "a"),
+                maker.verify("trial", &restore.source),
+            ]
+            .map(|object| object["spec"]["template"].clone());
             let scratch = |pod: &Value| {
                 let mut volumes = pod["spec"]["volumes"].as_array().unwrap().iter();
                 volumes.find(|volume| volume["name"] == "scratch").cloned()
@@ -522,4 +523,53 @@ fn a_joining_member_is_told_what_is_read_back() {
     let file =
         with(&spec, |cluster| metastore_operator_resources::config_file(cluster, "b", &start));
     assert_eq!(join_list(&file), members);
+}
+
+fn with_history(mut spec: ClusterSpec, store: Value) -> ClusterSpec {
+    spec.history = serde_json::from_value(json!({"store": store, "replicas": 2})).unwrap();
+    spec
+}
+
+#[test]
+fn the_objects_of_a_history() {
+    let s3 = json!({"bucket": "b", "prefix": "p/", "endpoint": "http://s3", "credentialsSecretRef": {"name": "keys"}});
+    let spec = with_history(secure_spec(), json!({"s3": s3, "encryptionKeyRef": {"name": "age"}}));
+    let text = with(&spec, |cluster| {
+        let objects = history_objects(cluster, true, "hash");
+        serde_json::from_value::<Deployment>(objects[0].clone()).unwrap();
+        serde_json::from_value::<Job>(history_trial(cluster, true)).unwrap();
+        let secrets = history_secrets(cluster, spec.history.as_ref().unwrap());
+        assert_eq!(secrets, ["prod-client-tls", "prod-operator", "keys", "age"]);
+        pretty(&json!(objects))
+    });
+    insta::assert_snapshot!(text);
+}
+
+#[test]
+fn each_store_has_a_location_for_the_history() {
+    for (store, location) in [
+        (json!({"gcs": {"bucket": "b"}}), "gs://b"),
+        (json!({"azure": {"account": "a", "container": "c", "prefix": "/p/q"}}), "az://c/p/q"),
+        (json!({"pvc": {"claimName": "c", "prefix": "p"}}), "/backups/p"),
+    ] {
+        let spec = with_history(spec(json!({})), store);
+        let text = with(&spec, |cluster| history_objects(cluster, false, "")[0].to_string());
+        assert!(text.contains(&format!("\"--to={location}/data/prod/history\"")), "{text}");
+    }
+}
+
+#[test]
+fn the_history_restarts_no_member_stops_in_hibernation_and_goes_with_its_field() {
+    let without = spec(json!({"hibernated": true}));
+    let kept = with_history(without.clone(), json!({"gcs": {"bucket": "b"}}));
+    assert_eq!(with(&kept, template_hash), with(&without, template_hash));
+    let objects = with(&kept, |cluster| history_objects(cluster, false, ""));
+    assert_eq!(objects[0]["spec"]["replicas"], 0);
+    for (spec, expected) in [(kept, 0), (without, objects.len())] {
+        let unwanted = with(&spec, |cluster| {
+            unwanted_objects(cluster, &history_objects(cluster, false, ""), Capabilities::default())
+        });
+        let of_history = unwanted.iter().filter(|it| it["metadata"]["name"] == "prod-history");
+        assert_eq!(of_history.count(), expected);
+    }
 }

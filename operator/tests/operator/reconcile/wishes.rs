@@ -9,6 +9,15 @@ use super::*;
 
 /// Runs `kubectl metastore`, and passes until it has ended. Returns its output.
 async fn plugin(stage: &Stage, arguments: &[&str]) -> String {
+    plugin_with_input(stage, arguments, "").await.unwrap()
+}
+
+/// As [`plugin`], with a text on its standard input. `None`: it has failed.
+pub(super) async fn plugin_with_input(
+    stage: &Stage,
+    arguments: &[&str],
+    input: &str,
+) -> Option<String> {
     let folder = tempfile::tempdir().unwrap();
     let config = folder.path().join("config");
     let text = json!({
@@ -20,9 +29,12 @@ async fn plugin(stage: &Stage, arguments: &[&str]) -> String {
         "users": [{"name": "a", "user": {}}],
     });
     std::fs::write(&config, text.to_string()).unwrap();
+    let file = folder.path().join("input");
+    std::fs::write(&file, input).unwrap();
     let program = Command::new(env!("CARGO_BIN_EXE_kubectl-metastore"))
         .env("KUBECONFIG", &config)
         .args(arguments)
+        .stdin(std::fs::File::open(file).unwrap())
         .stdout(Stdio::piped())
         .kill_on_drop(true)
         .spawn()
@@ -34,8 +46,7 @@ async fn plugin(stage: &Stage, arguments: &[&str]) -> String {
             biased;
             output = &mut output => {
                 let output = output.unwrap();
-                assert!(output.status.success(), "{arguments:?}");
-                return String::from_utf8(output.stdout).unwrap();
+                return output.status.success().then(|| String::from_utf8(output.stdout).unwrap());
             }
             alive = stage.pass() => assert!(alive),
         }

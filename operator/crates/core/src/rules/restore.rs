@@ -151,7 +151,7 @@ fn is_open(seen: &Observation, record: &RestoreRecord) -> bool {
 fn finish(seen: &Observation, record: &RestoreRecord) -> Step {
     let action = match is_open(seen, record) {
         true => {
-            let artifact = &record.source.artifact;
+            let artifact = record.source.title();
             let result =
                 format!("{artifact} is restored; members are added until there are enough");
             Action::finish_task(&record.task, JobPhase::Succeeded, result)

@@ -87,6 +87,8 @@ pub fn why_task_waits(spec: &TaskSpec, cluster: &ClusterStatus) -> Option<String
         (conditions::DEGRADED, "True"),
         (conditions::PROGRESSING, "True"),
     ];
+    // An undo needs only a quorum.
+    let conditions = if spec.undo.is_some() { &conditions[..3] } else { &conditions };
     conditions.iter().find_map(|(kind, status)| {
         let mut found = cluster.conditions.iter();
         let found = found.find(|found| found.type_ == *kind && found.status == *status)?;
@@ -101,8 +103,8 @@ pub(crate) fn run_task(context: &Context<'_>) -> Option<Step> {
     if spec.recover_quorum.is_some() {
         return Some(end_recovery(task));
     }
-    // The matter of `restore_in_place`.
-    if spec.restore_in_place.is_some() || context.class != Class::Healthy {
+    // The matter of `restore_in_place` and `run_undo`.
+    if spec.restore_in_place.is_some() || spec.undo.is_some() || context.class != Class::Healthy {
         return None;
     }
     if task.status.phase == JobPhase::Pending {

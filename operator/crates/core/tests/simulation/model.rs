@@ -802,6 +802,7 @@ impl World {
             self.note(&format!("volume of {other} lost"));
         }
         self.task = Some(TaskObservation {
+            job: JobState::Missing,
             name: "recover".into(),
             uid: "1".into(),
             spec: TaskSpec {
@@ -835,12 +836,13 @@ impl World {
         self.restores += 1;
         let store = BackupStore::default();
         self.task = Some(TaskObservation {
+            job: JobState::Missing,
             name: "restore".into(),
             uid: "1".into(),
             spec: TaskSpec {
                 restore_in_place: Some(RestoreInPlaceTask {
                     accept_data_loss: "7".into(),
-                    source: Some(RestoreSource { store, artifact: "a".into() }),
+                    source: Some(RestoreSource::of_artifact(store, "a")),
                     safety_backup: true,
                     ..RestoreInPlaceTask::default()
                 }),

@@ -1,0 +1,21 @@
+# A cluster that keeps every change of the last 30 days in S3. The Secret `s3` has AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY,
+# and the Secret `backup-key` the output of age-keygen in age.key.
+apiVersion: metastore.io/v1alpha1
+kind: MetaStoreCluster
+metadata:
+  name: store
+  namespace: default
+spec:
+  replicas: 3
+  storage:
+    size: 10Gi
+  history:
+    keep: 720h
+    store:
+      s3:
+        bucket: backups
+        prefix: prod
+        credentialsSecretRef:
+          name: s3
+      encryptionKeyRef:
+        name: backup-key

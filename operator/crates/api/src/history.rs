@@ -1,0 +1,129 @@
+//! The history of a cluster in a store: how it is kept, its status, and the task `undo`.
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use kube_derive::KubeSchema;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::backup::BackupStore;
+use crate::scalars::DurationText;
+
+/// A revision, or a time in RFC 3339.
+pub(crate) const MOMENT_PATTERN: &str =
+    r"^([0-9]+|[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9:.]+(Z|[-+][0-9]{2}:[0-9]{2}))$";
+
+/// The history of a cluster in a store.
+#[derive(KubeSchema, Clone, Debug, Deserialize, PartialEq, Serialize)]
+#[x_kube(crates(kube_core = "::kube_core"))]
+#[x_kube(validation = Rule::new("duration(self.keep) >= duration('1h')").message("keep must be at least 1h").field_path(".keep"))]
+#[x_kube(validation = Rule::new("duration(self.interval) >= duration('1s') && duration(self.interval) <= duration('1m')").message("interval must be between 1s and 1m").field_path(".interval"))]
+#[serde(rename_all = "camelCase")]
+pub struct HistorySpec {
+    /// The store. The files are in `<prefix>/<namespace>/<cluster>/history`, and always compressed. Several Pods mount a `pvc`
+    /// at once, so it must be ReadWriteMany or a local volume. Another store begins a new history.
+    pub store: BackupStore,
+    /// How long changes stay in the store; at least `1h`.
+    #[serde(default = "default_keep")]
+    pub keep: DurationText,
+    /// Time between two uploads, from `1s` to `1m`. If all volumes are lost, so are the changes of this time.
+    #[serde(default = "default_interval")]
+    pub interval: DurationText,
+    /// Pods that keep the history: 1, or 2 for a spare on another node.
+    #[serde(default = "default_replicas")]
+    #[schemars(range(min = 1, max = 2))]
+    pub replicas: i32,
+}
+
+fn default_keep() -> DurationText {
+    "720h".into()
+}
+
+fn default_interval() -> DurationText {
+    "5s".into()
+}
+
+fn default_replicas() -> i32 {
+    1
+}
+
+/// The history in the store, as its Pod last reported it.
+#[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct HistoryStatus {
+    /// The oldest moment that can be restored. Absent: there is none yet.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub from: Option<Time>,
+    /// Every change up to this time is in the store. The operator updates it about once a minute.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub until: Option<Time>,
+    /// The newest revision in the store.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub revision: Option<i64>,
+    /// Number of holes: changes were compacted before they were stored, or the cluster was restored.
+    #[serde(default)]
+    pub holes: i64,
+    /// When the last hole ended. Absent: there is none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_hole: Option<Time>,
+    /// When the daily test restore last succeeded. Absent: never.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_verified: Option<Time>,
+    /// Why the last test restore failed. Absent: it did not.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub verification_error: Option<String>,
+    /// Since when no Pod reports a history that can be restored. Absent: one does.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unknown_since: Option<Time>,
+}
+
+/// Bring deleted keys back into the running cluster.
+#[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct UndoTask {
+    /// The keys: `key=KEY` or `prefix=PREFIX`; in the store of a Kubernetes also `namespace/NAME` or `crd/NAME`.
+    #[schemars(regex(pattern = r"^(namespace/.|crd/.|key=.|prefix=)"), length(max = 4096))]
+    pub what: String,
+    /// The moment whose values come back: a revision in quotes, or with `spec.history` a time such as
+    /// `2026-12-20T12:00:00Z`. Absent: just before the last deletion.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(regex(pattern = MOMENT_PATTERN), length(max = 64))]
+    pub at: Option<String>,
+    /// Also change and delete keys, so that all are as at that moment. False: only missing keys are written.
+    #[serde(default)]
+    pub exact: bool,
+    /// Write no key, and only put the plan into `status.undo`.
+    #[serde(default)]
+    pub dry_run: bool,
+    /// Kinds of Kubernetes that come back although controllers make them anew, such as `pods`.
+    #[serde(default)]
+    #[schemars(length(max = 32), inner(length(min = 1, max = 253)))]
+    pub with: Vec<String>,
+    /// Kinds of Kubernetes that do not come back, such as `jobs`.
+    #[serde(default)]
+    #[schemars(length(max = 32), inner(length(min = 1, max = 253)))]
+    pub without: Vec<String>,
+    /// Write encrypted values of Kubernetes even if no current value has their encryption key. An API server without that
+    /// key cannot list their kind any more.
+    #[serde(default)]
+    pub trust_encryption_keys: bool,
+}
+
+/// The plan of an undo, and its outcome.
+#[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct UndoStatus {
+    /// The revision whose values come back. After a dry run without `at`, use it as `at`.
+    pub revision: i64,
+    /// Number of keys that the plan creates.
+    pub create: i64,
+    /// Number of keys that it changes.
+    pub change: i64,
+    /// Number of keys that it deletes.
+    pub delete: i64,
+    /// Number of keys that were written.
+    pub written: i64,
+    /// Number of keys that were not written, for example because a client changed them meanwhile.
+    pub not_written: i64,
+    /// Plan and outcome, in words.
+    pub text: String,
+}

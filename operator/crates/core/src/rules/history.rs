@@ -1,0 +1,73 @@
+//! Jobs that use the history: undos, and the daily test restore. They change no member, so they wait for no work on members.
+
+use metastore_operator_api::{JobPhase, UndoStatus, UndoTask};
+
+use crate::action::{Action, TaskStep};
+use crate::classify::Class;
+use crate::history::{is_current, is_trial_due};
+use crate::job::{JobReport, JobState};
+use crate::observation::TaskObservation;
+use crate::step::{Context, Step};
+
+/// Does one step of an undo. The end of its Job wakes the operator.
+pub(crate) fn run_undo(context: &Context<'_>) -> Option<Step> {
+    context.seen.tasks.iter().find_map(|task| {
+        let (step, why) = undo_step(context, task, task.spec.undo.as_ref()?)?;
+        Some(Step::act(Action::task(&task.name, step), format!("task {}: {why}", task.name)))
+    })
+}
+
+fn undo_step(
+    context: &Context<'_>,
+    task: &TaskObservation,
+    undo: &UndoTask,
+) -> Option<(TaskStep, &'static str)> {
+    let fail =
+        |result| Some((TaskStep::Finish { phase: JobPhase::Failed, result }, "it has failed"));
+    let is_pending = task.status.phase == JobPhase::Pending;
+    let note = |result: Option<String>| {
+        let is_news = is_pending || task.status.result != result;
+        is_news.then_some((TaskStep::Note(result), "its Job exists"))
+    };
+    match &task.job {
+        JobState::Missing if is_pending => {
+            let has_quorum = matches!(context.class, Class::Healthy | Class::Degraded);
+            let serves = has_quorum && context.seen.may_serve_clients(context.spec);
+            serves.then_some((TaskStep::StartUndo, "its Job starts"))
+        }
+        // A second Job would bring back keys that a client has deleted since the first.
+        JobState::Missing => {
+            fail("its Job is gone, and may have written keys; make a new task".into())
+        }
+        JobState::Running => note(None),
+        JobState::Waiting(why) => note(Some(format!("waiting: {why}"))),
+        JobState::Failed(message) => fail(message.clone()),
+        JobState::Succeeded(JobReport::Undo(report)) => Some((end(undo, report), "it is over")),
+        JobState::Succeeded(_) => {
+            fail("its Job has ended, and its report is lost; a dry run shows what is left".into())
+        }
+    }
+}
+
+fn end(undo: &UndoTask, report: &UndoStatus) -> TaskStep {
+    let UndoStatus { revision, create, change, delete, written, not_written, .. } = report;
+    let (phase, result) = if undo.dry_run {
+        (
+            JobPhase::Succeeded,
+            format!("would create {create}, change {change} and delete {delete} keys"),
+        )
+    } else if *not_written > 0 {
+        (JobPhase::Failed, format!("wrote {written} keys, and could not write {not_written}"))
+    } else {
+        (JobPhase::Succeeded, format!("wrote {written} keys"))
+    };
+    let result = format!("{result}, as of revision {revision}");
+    TaskStep::FinishUndo { phase, result, report: report.clone() }
+}
+
+/// Test-restores the history once a day. The status has the outcome.
+pub(crate) fn verify_history(context: &Context<'_>) -> Option<Step> {
+    let is_due = context.seen.history.trial == JobState::Missing && is_trial_due(context);
+    (is_due && context.class == Class::Healthy && is_current(context))
+        .then(|| Step::act(Action::VerifyHistory, "the history is test-restored"))
+}

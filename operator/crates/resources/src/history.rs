@@ -1,0 +1,192 @@
+//! The objects that run `metastore-history`: the Deployment that keeps the history, its test restore, and the Job of an undo.
+
+use metastore_operator_api::{HistorySpec, UndoTask, names};
+use serde_json::{Value, json};
+
+use crate::config_file::CLIENT_TLS_FOLDER;
+use crate::context::Cluster;
+use crate::jobs::{JobMaker, JobOwner};
+use crate::pod::{Access, SCRATCH_FOLDER};
+use crate::shared::allowed_clients;
+
+/// Time after which a Pod leaves a lost node. With Kubernetes' five minutes, a kube-apiserver would compact changes meanwhile.
+const LOST_NODE_SECONDS: i64 = 30;
+/// An undo that has not ended by then is given up: it must not begin long after it was asked for.
+const UNDO_DEADLINE_SECONDS: i64 = 3600;
+/// Annotation on the Pods that keep the history: hash of their Secrets, which they read only at their start.
+const SECRETS_ANNOTATION: &str = "metastore.io/secrets-hash";
+
+/// Returns the Deployment that keeps the history, and its NetworkPolicy. `secrets_hash` is that of [`history_secrets`].
+pub fn history_objects(cluster: &Cluster<'_>, uses_tls: bool, secrets_hash: &str) -> Vec<Value> {
+    let Some(history) = &cluster.spec.history else {
+        return Vec::new();
+    };
+    let mut objects = vec![deployment(cluster, history, uses_tls, secrets_hash)];
+    if cluster.spec.network_policy.enabled {
+        objects.push(network_policy(cluster));
+    }
+    objects
+}
+
+/// Returns the names of the Secrets with which the history is kept.
+pub fn history_secrets(cluster: &Cluster<'_>, history: &HistorySpec) -> Vec<String> {
+    let (spec, store) = (cluster.spec, &history.store);
+    let secrets = [
+        spec.tls.client.mode.is_encrypted().then(|| cluster.tls_secrets().client),
+        spec.auth.enabled.then(|| names::operator_secret(cluster.name)),
+        store.credentials_secret().map(ToOwned::to_owned),
+        store.encryption_key_ref.as_ref().map(|key| key.name.clone()),
+    ];
+    secrets.into_iter().flatten().collect()
+}
+
+/// Returns the Job that restores the newest moment of the history in scratch space, and compares it with the cluster.
+pub fn history_trial(cluster: &Cluster<'_>, uses_tls: bool) -> Value {
+    let Cluster { name, namespace, uid, platform, .. } = *cluster;
+    let owner = JobOwner { kind: "MetaStoreCluster", name, uid, namespace };
+    let maker = JobMaker { owner, pods: &cluster.job_pods(), platform };
+    let access = access(cluster, "--from", uses_tls);
+    maker.build(&names::history_trial(name), "verify-history", Some(name), access)
+}
+
+impl JobMaker<'_> {
+    /// The Job of an undo. Kubernetes does not try it again.
+    pub fn undo(
+        &self,
+        name: &str,
+        cluster: &Cluster<'_>,
+        undo: &UndoTask,
+        uses_tls: bool,
+    ) -> Value {
+        let mut access = access(cluster, "--from", uses_tls);
+        let Cluster { name: cluster_name, namespace, .. } = cluster;
+        let command = format!("kubectl metastore undo -n {namespace} {cluster_name}");
+        let flags = [
+            Some(undo.what.clone()),
+            Some(if undo.dry_run { "--dry-run" } else { "--yes" }.to_owned()),
+            undo.at.as_ref().map(|at| format!("--at={at}")),
+            undo.exact.then(|| "--exact".to_owned()),
+            (!undo.with.is_empty()).then(|| format!("--with={}", undo.with.join(","))),
+            (!undo.without.is_empty()).then(|| format!("--without={}", undo.without.join(","))),
+            undo.trust_encryption_keys.then(|| "--trust-encryption-keys".to_owned()),
+            Some(format!("--command-name={command}")),
+        ];
+        access.history_flags.extend(flags.into_iter().flatten());
+        let mut job = self.build(name, "undo", Some(cluster.name), access);
+        job["spec"]["backoffLimit"] = json!(0);
+        job["spec"]["activeDeadlineSeconds"] = json!(UNDO_DEADLINE_SECONDS);
+        job
+    }
+}
+
+/// Returns the access of `metastore-history` to the cluster, and under `flag` to its history, if it has one.
+fn access(cluster: &Cluster<'_>, flag: &str, uses_tls: bool) -> Access {
+    let store = cluster.spec.history.as_ref().map(|history| &history.store);
+    let mut access = Access::new(&cluster.job_pods(), store);
+    if let Some(store) = store {
+        access.add_history(flag, store, &format!("{}/{}", cluster.namespace, cluster.name));
+    }
+    // The Service: the names of members change.
+    let endpoint = cluster.service_url(uses_tls);
+    access.add_cluster(cluster, &endpoint);
+    access.set("ETCDCTL_ENDPOINTS", &endpoint);
+    if uses_tls {
+        for (name, file) in [("CACERT", "ca.crt"), ("CERT", "tls.crt"), ("KEY", "tls.key")] {
+            access.set(&format!("ETCDCTL_{name}"), &format!("{CLIENT_TLS_FOLDER}/{file}"));
+        }
+    }
+    if cluster.spec.auth.enabled {
+        access.set("ETCDCTL_USER", names::OPERATOR_USER);
+        access.variables.push(cluster.operator_password_variable("ETCDCTL_PASSWORD"));
+    }
+    access
+}
+
+/// Gives the labels or the selector of members the component of the history.
+fn of_history(mut labels: Value) -> Value {
+    labels["app.kubernetes.io/component"] = json!(names::HISTORY);
+    labels
+}
+
+fn metadata(cluster: &Cluster<'_>) -> Value {
+    let mut metadata = cluster.metadata(&names::history(cluster.name));
+    metadata["labels"] = of_history(cluster.labels());
+    metadata
+}
+
+fn deployment(
+    cluster: &Cluster<'_>,
+    history: &HistorySpec,
+    uses_tls: bool,
+    secrets_hash: &str,
+) -> Value {
+    let access = access(cluster, "--to", uses_tls);
+    let mut arguments = vec![
+        "keep".to_owned(),
+        format!("--keep={}", history.keep.0),
+        format!("--interval={}", history.interval.0),
+        format!("--scratch-dir={SCRATCH_FOLDER}"),
+        format!("--spool-dir={SCRATCH_FOLDER}/spool"),
+        format!("--listen=0.0.0.0:{}", names::METRICS_PORT),
+        "--log-format=json".to_owned(),
+    ];
+    arguments.extend(access.history_flags.iter().cloned());
+    let container = json!({
+        "name": names::HISTORY,
+        "command": ["metastore-history"],
+        "args": arguments,
+        "ports": [{"name": "metrics", "containerPort": names::METRICS_PORT, "protocol": "TCP"}],
+        "livenessProbe": {
+            "httpGet": {"path": "/healthz", "port": names::METRICS_PORT},
+            "timeoutSeconds": 5,
+            "failureThreshold": 6,
+        },
+        "terminationMessagePolicy": "FallbackToLogsOnError",
+    });
+    let (pods, labels) = (cluster.job_pods(), of_history(cluster.labels()));
+    let selector = json!({"matchLabels": of_history(cluster.selector())});
+    let mut template = access.into_template(&pods, cluster.platform, &labels, container);
+    template["metadata"]["annotations"][SECRETS_ANNOTATION] = json!(secrets_hash);
+    // Before those of the spec: the first toleration that fits a taint counts.
+    let lost_node = ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"].map(|key| {
+        json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": LOST_NODE_SECONDS})
+    });
+    let tolerations = pods.tolerations.iter().map(|toleration| json!(toleration));
+    template["spec"]["tolerations"] = lost_node.into_iter().chain(tolerations).collect();
+    template["spec"]["affinity"] = json!({"podAntiAffinity": {
+        "requiredDuringSchedulingIgnoredDuringExecution": [
+            {"labelSelector": selector, "topologyKey": "kubernetes.io/hostname"},
+        ],
+    }});
+    json!({
+        "apiVersion": "apps/v1",
+        "kind": "Deployment",
+        "metadata": metadata(cluster),
+        "spec": {
+            "replicas": if cluster.spec.hibernated { 0 } else { history.replicas },
+            // A quota may have no room for one more Pod, and `Recreate` would wait for a Pod on a lost node.
+            "strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 0, "maxUnavailable": 1}},
+            "revisionHistoryLimit": 2,
+            "selector": selector,
+            "template": template,
+        },
+    })
+}
+
+/// Opens the port with the status to the Pods that reach the members, the operator among them.
+fn network_policy(cluster: &Cluster<'_>) -> Value {
+    let mut rule = json!({"ports": [{"port": names::METRICS_PORT, "protocol": "TCP"}]});
+    if let Some(clients) = allowed_clients(cluster) {
+        rule["from"] = json!(clients);
+    }
+    json!({
+        "apiVersion": "networking.k8s.io/v1",
+        "kind": "NetworkPolicy",
+        "metadata": metadata(cluster),
+        "spec": {
+            "podSelector": {"matchLabels": of_history(cluster.selector())},
+            "policyTypes": ["Ingress"],
+            "ingress": [rule],
+        },
+    })
+}

@@ -1,0 +1,91 @@
+//! Work that the program `metastore-history` does.
+
+use std::path::Path;
+use std::process::Stdio;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, anyhow};
+use metastore_operator_api::UndoStatus;
+use metastore_operator_core::{BackupReport, VerifyReport};
+use serde::de::DeserializeOwned;
+
+use super::{AgentSettings, MESSAGE_BYTES_MAX, SnapshotStatus, connect, restore_and_compare, text};
+
+/// How long a test restore waits until the cluster's revision is in the store: twice the longest interval between uploads.
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(120);
+/// The pause between two tries.
+const UPLOAD_PAUSE: Duration = Duration::from_secs(3);
+
+/// Writes the snapshot of the moment that the settings or the flags name.
+pub(super) async fn export(
+    settings: &AgentSettings,
+    flags: &[&str],
+    target: &Path,
+) -> anyhow::Result<BackupReport> {
+    // A container that restarts finds the file of its last try.
+    let _ = std::fs::remove_file(target);
+    let target = text(target)?;
+    let exported: SnapshotStatus = run(settings, "export", &[flags, &[&target]].concat()).await?;
+    let artifact = settings.artifact.clone();
+    Ok(BackupReport { artifact, revision: exported.revision, ..BackupReport::default() })
+}
+
+/// Restores the current revision of the cluster from the history, and compares the two.
+pub(super) async fn verify(settings: &AgentSettings) -> anyhow::Result<VerifyReport> {
+    let live = connect(settings).await?.hash_kv(0).await?;
+    let file = settings.scratch_folder.join("snapshot.db");
+    let at = format!("--at={}", live.revision);
+    let compaction = format!("--compact-revision={}", live.compact_revision.max(0));
+    let started = Instant::now();
+    let mut report = loop {
+        match export(settings, &[&at, &compaction], &file).await {
+            Err(_) if started.elapsed() < UPLOAD_TIMEOUT => tokio::time::sleep(UPLOAD_PAUSE).await,
+            outcome => break outcome?,
+        }
+    };
+    report.hash_kv = Some(live.hash);
+    report.compact_revision = Some(live.compact_revision);
+    restore_and_compare(settings, &file, &report).await
+}
+
+/// Runs an undo. Returns its report, short enough for the message of a container.
+pub(super) async fn undo(settings: &AgentSettings) -> anyhow::Result<String> {
+    // Waits until the network lets this Pod through.
+    connect(settings).await?;
+    let mut report: UndoStatus = run(settings, "undo", &[]).await?;
+    let whole = report.text.clone();
+    let mut lines: Vec<_> = whole.lines().collect();
+    loop {
+        let message = serde_json::to_string(&report)?;
+        if message.len() <= MESSAGE_BYTES_MAX {
+            return Ok(message);
+        }
+        // The first lines have the plan, and the last ones the outcome.
+        lines.remove(lines.len() / 2);
+        let (first, last) = lines.split_at(lines.len().div_ceil(2));
+        report.text = [first, &["  … the log of the Job has more lines"], last].concat().join("\n");
+    }
+}
+
+/// Runs a command, and returns the object that it prints. An undo also prints one when it could not write all keys.
+async fn run<T: DeserializeOwned>(
+    settings: &AgentSettings,
+    command: &str,
+    arguments: &[&str],
+) -> anyhow::Result<T> {
+    let output = tokio::process::Command::new("metastore-history")
+        .args([command, "--write-out=json", "--scratch-dir"])
+        .arg(&settings.scratch_folder)
+        .args(&settings.history_flags)
+        .args(arguments)
+        .stdin(Stdio::null())
+        .output()
+        .await
+        .context("metastore-history cannot be started")?;
+    let log = String::from_utf8_lossy(&output.stderr);
+    tracing::info!(command, output = %log, "metastore-history has ended");
+    serde_json::from_slice(&output.stdout).map_err(|_| match log.rsplit_once("Error: ") {
+        Some((_, error)) => anyhow!("{}", error.trim()),
+        None => anyhow!("metastore-history {command}: {}: {}", output.status, log.trim()),
+    })
+}

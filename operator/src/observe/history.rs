@@ -1,0 +1,103 @@
+//! The Pods that keep the history, and its test restore.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use axum::body::Body;
+use futures::future::join_all;
+use hyper_util::client::legacy::Client as HttpClient;
+use hyper_util::rt::TokioExecutor;
+use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::api::core::v1::{Pod, Secret};
+use kube::api::Api;
+use kube::{Client, ResourceExt};
+use metastore_operator_api::names;
+use metastore_operator_core::{HistoryObservation, HistoryReport, JobPurpose};
+use metastore_operator_resources::{Cluster, history_secrets};
+use serde_json::json;
+
+use crate::job_state::job_state;
+use crate::kubernetes::hash_of;
+use crate::waiting::whole_waiting_reason;
+
+/// A Pod responds from memory.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+/// Limit of its response.
+const STATUS_BYTES_MAX: usize = 1 << 20;
+/// Characters of its error in the status.
+const ERROR_CHARS_MAX: usize = 600;
+
+pub(crate) async fn observe(
+    client: &Client,
+    cluster: &Cluster<'_>,
+    pods: &BTreeMap<String, Pod>,
+) -> kube::Result<HistoryObservation> {
+    let mut seen = HistoryObservation::default();
+    let Some(history) = &cluster.spec.history else {
+        return Ok(seen);
+    };
+    let keeps = |pod: &&Pod| {
+        let component = pod.labels().get("app.kubernetes.io/component");
+        let has_failed = pod.status.as_ref().is_some_and(|s| s.phase.as_deref() == Some("Failed"));
+        component.is_some_and(|component| component == names::HISTORY)
+            && pod.metadata.deletion_timestamp.is_none()
+            && !has_failed
+    };
+    let pods: Vec<_> = pods.values().filter(keeps).collect();
+    for (pod, response) in pods.iter().zip(join_all(pods.iter().map(|pod| ask(pod))).await) {
+        match response {
+            Ok(report) => seen.reports.push(report),
+            Err(error) => {
+                let cause = whole_waiting_reason(client, pod).await;
+                let cause = cause.unwrap_or_else(|| format!("{error:#}"));
+                seen.problem = format!("the Pod {} does not respond: {cause}", pod.name_any());
+            }
+        }
+    }
+    if pods.is_empty() {
+        seen.problem = why_no_pod(client, cluster).await?;
+    }
+    let secrets: Api<Secret> = Api::namespaced(client.clone(), cluster.namespace);
+    let mut contents = Vec::new();
+    for name in history_secrets(cluster, history) {
+        contents.push(secrets.get_opt(&name).await?.and_then(|secret| secret.data));
+    }
+    seen.secrets_hash = hash_of(&json!(contents));
+    let trial = names::history_trial(cluster.name);
+    seen.trial =
+        job_state(client, cluster.namespace, &trial, cluster.uid, JobPurpose::Verify).await?;
+    Ok(seen)
+}
+
+async fn ask(pod: &Pod) -> anyhow::Result<HistoryReport> {
+    let address = address_of(pod).context("it has no address")?;
+    let call = async {
+        let client = HttpClient::builder(TokioExecutor::new()).build_http::<Body>();
+        let response = client.get(format!("http://{address}/status").parse()?).await?;
+        anyhow::Ok(axum::body::to_bytes(Body::new(response.into_body()), STATUS_BYTES_MAX).await?)
+    };
+    let body = tokio::time::timeout(STATUS_TIMEOUT, call).await;
+    let body = body.context("check the NetworkPolicies and its node")??;
+    let mut report: HistoryReport = serde_json::from_slice(&body)?;
+    report.error = report.error.chars().take(ERROR_CHARS_MAX).collect();
+    Ok(report)
+}
+
+fn address_of(pod: &Pod) -> Option<SocketAddr> {
+    let mut containers = pod.spec.as_ref()?.containers.iter();
+    let container = containers.find(|container| container.name == names::HISTORY)?;
+    let port = u16::try_from(container.ports.as_ref()?.first()?.container_port).ok()?;
+    Some(SocketAddr::new(pod.status.as_ref()?.pod_ip.as_ref()?.parse().ok()?, port))
+}
+
+/// Returns the reason in the words of Kubernetes, such as a quota, if it reports one.
+async fn why_no_pod(client: &Client, cluster: &Cluster<'_>) -> kube::Result<String> {
+    let name = names::history(cluster.name);
+    let api: Api<Deployment> = Api::namespaced(client.clone(), cluster.namespace);
+    let conditions = api.get_opt(&name).await?.and_then(|found| found.status?.conditions);
+    let failure = conditions.into_iter().flatten().find(|found| found.type_ == "ReplicaFailure");
+    let cause = failure.and_then(|failure| failure.message);
+    Ok(cause.unwrap_or_else(|| format!("the Deployment {name} has no Pod")))
+}

@@ -1,0 +1,206 @@
+//! The containers that use the history, as the operator describes them, with a real member and the real `metastore-history`.
+
+use std::fs;
+use std::process::Stdio;
+use std::time::Duration;
+
+use age::secrecy::ExposeSecret;
+use metastore_operator::testing::MemberClient;
+use metastore_operator_api::{ClusterSpec, RestoreSource, UndoStatus};
+use metastore_operator_core::{HistoryReport, VerifyReport};
+use metastore_operator_resources::{
+    Cluster, JobMaker, JobOwner, Platform, history_objects, history_trial,
+};
+use metastore_proto::etcdserverpb as pb;
+use metastore_tests::member::free_port;
+use metastore_tests::programs::subject;
+use metastore_tests::{Member, eventually};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+use tokio::process::{Child, Command};
+
+const LIMIT: Duration = Duration::from_secs(30);
+/// Kubernetes would make `$` of it.
+const PREFIX: &str = "shop$$/";
+
+/// A node on which paths and addresses of containers lead to a folder and to a member.
+struct Node {
+    folder: TempDir,
+    member: Member,
+    port: u16,
+    spec: ClusterSpec,
+    platform: Platform,
+}
+
+impl Node {
+    async fn start(spec: Value) -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        for name in ["backups", "key"] {
+            fs::create_dir(folder.path().join(name)).unwrap();
+        }
+        #[allow(deprecated, reason = "it is the kind of key that people have")]
+        let key = age::x25519::Identity::generate().to_string();
+        fs::write(folder.path().join("key/age.key"), key.expose_secret()).unwrap();
+        let platform = Platform {
+            server_repository: String::new(),
+            server_version: String::new(),
+            operator_image: String::new(),
+            operator_namespace: String::new(),
+            assigns_user_ids: false,
+        };
+        let (member, spec) =
+            (Member::start(subject()).await, serde_json::from_value(spec).unwrap());
+        Self { folder, member, port: free_port(), spec, platform }
+    }
+
+    fn cluster(&self) -> Cluster<'_> {
+        let Self { spec, platform, .. } = self;
+        Cluster {
+            name: "c",
+            namespace: "n",
+            uid: "1",
+            spec,
+            smallest_volume_bytes: None,
+            good_template: None,
+            platform,
+        }
+    }
+
+    /// Returns the command of the container of a Job or a Deployment. Each has scratch space of its own.
+    fn command(&self, object: &Value) -> Command {
+        let folder = self.folder.path();
+        let scratch = tempfile::tempdir_in(folder).unwrap().keep();
+        let text = object["spec"]["template"]["spec"]["containers"][0].to_string();
+        let text = text
+            .replace("$$", "$")
+            .replace("/backups", folder.join("backups").to_str().unwrap())
+            .replace("/etc/metastore/backup-key", folder.join("key").to_str().unwrap())
+            .replace("\"/scratch", &format!("\"{}", scratch.display()))
+            .replace("=/scratch", &format!("={}", scratch.display()))
+            .replace("http://c.n.svc:2379", &self.member.endpoint())
+            .replace("0.0.0.0:2381", &format!("127.0.0.1:{}", self.port));
+        let container: Value = serde_json::from_str(&text).unwrap();
+        let mut command = Command::new(container["command"][0].as_str().unwrap());
+        command.args(container["args"].as_array().unwrap().iter().map(|it| it.as_str().unwrap()));
+        for variable in container["env"].as_array().unwrap() {
+            let value = variable["value"].as_str().unwrap_or("password");
+            command.env(variable["name"].as_str().unwrap(), value);
+        }
+        command.env("PATH", subject().path().parent().unwrap());
+        command.env("METASTORE_TERMINATION_LOG", folder.join("message"));
+        command.stdin(Stdio::null()).kill_on_drop(true);
+        command
+    }
+
+    /// Runs a Job. Returns its message, as an error if it has failed.
+    async fn run(&self, job: &Value) -> Result<String, String> {
+        let output = self.command(job).output().await.unwrap();
+        let message = fs::read_to_string(self.folder.path().join("message")).unwrap();
+        if output.status.success() { Ok(message) } else { Err(message) }
+    }
+
+    fn job(&self, make: impl FnOnce(&JobMaker<'_>) -> Value) -> Value {
+        let owner = JobOwner { kind: "MetaStoreTask", name: "t", uid: "2", namespace: "n" };
+        make(&JobMaker { owner, pods: &self.cluster().job_pods(), platform: &self.platform })
+    }
+
+    async fn undo(&self, undo: Value) -> Result<UndoStatus, String> {
+        let undo = serde_json::from_value(undo).unwrap();
+        let job = self.job(|maker| maker.undo("u", &self.cluster(), &undo, false));
+        Ok(serde_json::from_str(&self.run(&job).await?).unwrap())
+    }
+
+    fn keep(&self) -> Child {
+        self.command(&history_objects(&self.cluster(), false, "")[0]).spawn().unwrap()
+    }
+
+    async fn until_stored(&self, revision: i64) {
+        eventually("the revision is stored", LIMIT, || async {
+            let url = format!("http://127.0.0.1:{}/status", self.port);
+            let body = Command::new("curl").args(["-s", &url]).output().await.unwrap().stdout;
+            match serde_json::from_slice::<HistoryReport>(&body) {
+                Ok(report) if report.from.is_some() && report.revision >= revision => Ok(()),
+                other => Err(format!("{other:?}")),
+            }
+        })
+        .await;
+    }
+
+    /// Puts and deletes three keys. Returns the revision before the deletion.
+    async fn lose_keys(&self) -> i64 {
+        let client = self.member.client();
+        let mut revision = 0;
+        for name in ["a", "b", "c"] {
+            revision = client.put(format!("{PREFIX}{name}"), name).await.unwrap();
+        }
+        let all =
+            pb::DeleteRangeRequest { key: PREFIX.into(), range_end: "t".into(), prev_kv: false };
+        client.kv.clone().delete_range(all).await.unwrap();
+        revision
+    }
+
+    /// Compacts all that has happened. Returns the revision afterwards.
+    async fn compact(&self) -> i64 {
+        let client = self.member.client();
+        let revision = client.put("other", "1").await.unwrap();
+        client
+            .kv
+            .clone()
+            .compact(pb::CompactionRequest { revision, physical: true })
+            .await
+            .unwrap();
+        client.put("other", "2").await.unwrap()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_a_history_an_undo_reaches_back_to_the_compaction() {
+    let node = Node::start(json!({})).await;
+    let revision = node.lose_keys().await;
+    let what = format!("prefix={PREFIX}");
+    let plan = node.undo(json!({"what": what, "dryRun": true})).await.unwrap();
+    assert_eq!((plan.revision, plan.create, plan.written), (revision, 3, 0), "{plan:?}");
+    node.compact().await;
+    let error = node.undo(json!({"what": what, "at": revision.to_string()})).await.unwrap_err();
+    assert!(error.contains("compacted"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_kept_history_is_verified_restored_and_undone() {
+    let store =
+        json!({"pvc": {"claimName": "b", "prefix": "p"}, "encryptionKeyRef": {"name": "k"}});
+    let mut node = Node::start(json!({"history": {"store": store, "interval": "1s"}})).await;
+    let _keeper = node.keep();
+    node.until_stored(1).await;
+    let revision = node.lose_keys().await;
+    node.until_stored(revision + 1).await;
+    let verify = async |node: &Node| {
+        let message = node.run(&history_trial(&node.cluster(), false)).await.unwrap();
+        let report: VerifyReport = serde_json::from_str(&message).unwrap();
+        assert!(report.message.contains("is that of the live data"), "{message}");
+    };
+    verify(&node).await;
+    node.compact().await;
+    verify(&node).await;
+
+    let restore = async |at: &str| {
+        let source = json!({"store": store, "history": "n/c", "at": at});
+        let source: RestoreSource = serde_json::from_value(source).unwrap();
+        node.run(&node.job(|maker| maker.verify("trial", &source))).await
+    };
+    restore(&revision.to_string()).await.unwrap();
+    for moment in ["2001-01-01T00:00:00Z", "2201-01-01T00:00:00Z", "1000"] {
+        restore(moment).await.expect_err(moment);
+    }
+
+    let admin = MemberClient::new(&node.member.endpoint(), "localhost", None).unwrap();
+    admin.enable_auth("root", "password").await.unwrap();
+    node.spec.auth.enabled = true;
+    let what = format!("prefix={PREFIX}");
+    let plan = node.undo(json!({"what": what, "dryRun": true})).await.unwrap();
+    assert_eq!((plan.revision, plan.create), (revision, 3), "{plan:?}");
+    let undo = json!({"what": what, "at": revision.to_string()});
+    let done = node.undo(undo).await.unwrap();
+    assert_eq!((done.written, done.not_written), (3, 0), "{done:?}");
+    assert!(done.text.contains("kubectl metastore undo -n n c"), "{done:?}");
+}

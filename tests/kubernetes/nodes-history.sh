@@ -1,0 +1,156 @@
+# A part of nodes.sh, which sources it: the history of a cluster in S3, undos, and restores to a moment.
+# shellcheck shell=bash
+
+history_store="{s3: {bucket: backups, prefix: kept, endpoint: \"http://$s3_address\", credentialsSecretRef: {name: history-keys}}}"
+keepers=metastore.io/cluster=ledger,app.kubernetes.io/component=history
+backup_health() { field msc ledger '{.status.conditions[?(@.type=="BackupHealthy")]}' | jq -r '"\(.status) \(.reason): \(.message)"'; }
+health_is() { local found; found=$(backup_health) && echo "$found" && grep -q "$1" <<<"$found"; }
+ledger() { in_shell ledger metastorectl "$@"; }
+# mark KEY: writes it, and prints its revision.
+mark() { ledger put "$1" 1 -w json | jq -e .header.revision; }
+has_revision() { [ "$(field msc ledger '{.status.history.revision}')" -ge "$1" ]; }
+# goes_on NAME: a new key reaches the bucket, and no hole is before it.
+goes_on() {
+    local revision
+    revision=$(mark "$1")
+    eventually "the history has revision $revision" has_revision "$revision"
+    eventually "the history is healthy" health_is '^True'
+    is 0 field msc ledger '{.status.history.holes}'
+}
+keeper_nodes() { kubectl get pods -l "$keepers" -o json | jq -r '.items[] | select(.metadata.deletionTimestamp == null and .status.phase == "Running") | .spec.nodeName'; }
+
+start_object_store
+keep_history() {
+    kubectl create secret generic history-keys --from-literal=AWS_ACCESS_KEY_ID=access --from-literal=AWS_SECRET_ACCESS_KEY=secret-secret
+    kubectl apply -f - <<YAML
+apiVersion: metastore.io/v1alpha1
+kind: MetaStoreCluster
+metadata: {name: ledger}
+spec:
+  replicas: 3
+  storage: {size: 1Gi}
+  resources: $resources
+  networkPolicy: {clientPodLabels: {app: till}}
+  history: {store: $history_store, interval: 1s}
+YAML
+    eventually "three members serve" settled ledger 3
+    eventually "the history is kept" health_is '^True'
+}
+step "a cluster keeps its history" keep_history
+is_verified() {
+    eventually "it is verified" is_not "" field msc ledger '{.status.history.lastVerified}'
+    kubectl logs job/ledger-history-trial | grep "is that of the live data"
+}
+step "a Job test-restores it" is_verified
+secure_ledger() {
+    change ledger 3 '{"spec":{"tls":{"issuer":{"operatorCA":{}},"client":{"mode":"Permissive"}},"auth":{"enabled":true}}}'
+    change ledger 3 '{"spec":{"tls":{"client":{"mode":"Required"}}}}'
+    goes_on secured
+}
+step "it goes on while the cluster gets TLS and users" secure_ledger
+
+lose_orders() {
+    local number
+    for number in 1 2 3; do ledger put "orders/$number" "order $number"; done
+    sleep 2
+    date -u +%FT%TZ >"$work/moment"
+    sleep 2
+    ledger del --prefix orders/
+    ledger compact "$(mark later)"
+    sleep 3
+}
+step "keys are deleted, and compacted away" lose_orders
+undo_orders() {
+    kubectl metastore log ledger prefix=orders/ --since=1h | tee "$work/log"
+    is 6 grep -c orders/ "$work/log"
+    if echo no | kubectl metastore undo ledger prefix=orders/; then return 1; fi
+    is "" value ledger orders/2
+    echo yes | kubectl metastore undo ledger prefix=orders/
+    is "order 2" value ledger orders/2
+}
+step "log shows them, and undo brings them back" undo_orders
+cat "$work/out" >&2
+
+copy_of_ledger() {
+    kubectl apply -f - <<YAML
+apiVersion: metastore.io/v1alpha1
+kind: MetaStoreCluster
+metadata: {name: earlier}
+spec:
+  replicas: 1
+  storage: {size: 1Gi}
+  resources: $resources
+  bootstrap: {restore: {source: {store: $history_store, history: default/ledger, at: "$(cat "$work/moment")"}}}
+YAML
+    eventually "it serves" settled earlier 1
+    is "order 1" value earlier orders/1
+    is "" value earlier later
+    # This cluster has no history.
+    in_shell earlier metastorectl del orders/1
+    kubectl metastore log earlier key=orders/1 | grep orders/1
+    kubectl metastore undo earlier key=orders/1 --yes
+    is "order 1" value earlier orders/1
+    kubectl delete msc earlier --timeout="${limit_seconds}s"
+}
+step "a new cluster begins at a moment, and undoes without a history" copy_of_ledger
+
+kill "$object_store"
+object_store=
+bucket_is_away() { ledger compact "$(mark away)" && eventually "the condition reports it" health_is '^False HistoryBehind'; }
+step "the bucket is away" bucket_is_away
+backup_health >&2
+start_object_store
+step "the bucket is back" goes_on back
+
+lose_keeper() {
+    local node
+    node=$(keeper_nodes)
+    ip link set "${BRIDGE:-mst0}-n${node#node-}" down
+    eventually "the Pod runs elsewhere" eval "keeper_nodes | grep -v $node"
+    ip link set "${BRIDGE:-mst0}-n${node#node-}" up
+    eventually "the node is back" is True field node "$node" '{.status.conditions[?(@.type=="Ready")].status}'
+    eventually "three members serve" settled ledger 3
+    kubectl patch msc ledger --type=merge -p '{"spec":{"history":{"replicas":2}}}'
+    eventually "a spare runs on another node" is 2 eval 'keeper_nodes | sort -u | wc -l'
+    goes_on moved
+}
+step "its Pod leaves a lost node, and gets a spare" lose_keeper
+
+# go_back TASK MOMENT PHASE
+go_back() {
+    kubectl apply -f - <<YAML
+apiVersion: metastore.io/v1alpha1
+kind: MetaStoreTask
+metadata: {name: $1}
+spec:
+  clusterRef: {name: ledger}
+  restoreInPlace:
+    acceptDataLoss: "$(field msc ledger '{.status.clusterID}')"
+    source: {store: $history_store, history: default/ledger, at: "$2"}
+YAML
+    eventually "the task has ended" is_not "" field mst "$1" '{.status.finishedAt}'
+    is "$3" field mst "$1" '{.status.phase}'
+    eventually "three members serve" settled ledger 3
+}
+too_early() { go_back too-early 2001-01-01T00:00:00Z Failed && is 1 value ledger later; }
+step "a moment before the history changes nothing" too_early
+field mst too-early '{.status.result}{"\n"}' >&2
+back_in_place() {
+    go_back to-a-moment "$(cat "$work/moment")" Succeeded
+    is "order 3" value ledger orders/3
+    is "" value ledger later
+    eventually "the history has the new cluster" has_revision "$(mark restored)"
+    eventually "the restore is named as a hole" health_is '^False HistoryHole'
+    kubectl delete job ledger-history-trial --ignore-not-found
+    kubectl patch msc ledger --subresource=status --type=merge -p '{"status":{"history":{"lastVerified":null}}}'
+    is_verified
+}
+step "the cluster goes back to a moment, and its history goes on" back_in_place
+
+end_history() {
+    kubectl patch msc ledger --type=merge -p '{"spec":{"history":null}}'
+    eventually "its Pods are gone" is "" kubectl get pods,deployments,networkpolicies -l "$keepers" -o name
+    kubectl delete msc ledger --timeout="${limit_seconds}s"
+    [ -n "$(find "$work/objects/backups/kept/default/ledger/history" -name timeline.json)" ]
+}
+step "the files stay without the field and the cluster" end_history
