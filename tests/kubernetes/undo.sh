@@ -75,7 +75,7 @@ check() {
 
 undo_deletions() {
     local from=--from=$work/history errors deleted
-    export ETCDCTL_ENDPOINTS=$clients
+    local -x ETCDCTL_ENDPOINTS=$clients
     start keeper "$history" keep --to="$work/history" --spool-dir="$work/spool"
     fill_namespace
     create v1/Secret token "$(owned_by parcel top)" 'stringData: {a: b}'

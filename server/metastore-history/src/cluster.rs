@@ -63,6 +63,11 @@ pub fn is_refusal(error: &anyhow::Error, refusal: EtcdError) -> bool {
     error.downcast_ref::<Refusal>().is_some_and(|found| found.0.message() == refusal.text())
 }
 
+/// Whether a read has failed because its revision is compacted, or in the future.
+pub fn lacks_revision(error: &anyhow::Error) -> bool {
+    is_refusal(error, EtcdError::Compacted) || is_refusal(error, EtcdError::FutureRev)
+}
+
 /// The start of a watch was compacted. It has the oldest revision that is left.
 #[derive(Debug, thiserror::Error)]
 #[error("the cluster is compacted up to revision {0}")]
@@ -127,8 +132,7 @@ impl Cluster {
     ) -> anyhow::Result<Option<ResponseHeader>> {
         match self.header_at(range, revision).await {
             Ok(header) => Ok(Some(header)),
-            Err(error) if is_refusal(&error, EtcdError::Compacted) => Ok(None),
-            Err(error) if is_refusal(&error, EtcdError::FutureRev) => Ok(None),
+            Err(error) if lacks_revision(&error) => Ok(None),
             Err(error) => Err(error),
         }
     }
@@ -190,6 +194,16 @@ impl Cluster {
         let pairs: Vec<_> = reads.buffer_unordered(CALLS_AT_ONCE).try_collect().await?;
         state.extend(pairs.into_iter().flatten().map(|pair| (pair.key.clone(), pair)));
         Ok(state)
+    }
+
+    /// Returns the selected keys as they are now. A compaction during the read makes it begin again.
+    pub async fn present(&self, selection: &Selection) -> anyhow::Result<State> {
+        let read =
+            async || self.state(selection, self.header(&selection.origin()).await?.revision).await;
+        match read().await {
+            Err(error) if lacks_revision(&error) => read().await,
+            state => state,
+        }
     }
 
     /// Returns the granted time to live of a lease, in seconds. `None`: it has ended.

@@ -1,13 +1,14 @@
 //! Finds the moment that an undo goes back to, and reads the selected keys as they were then.
 
 use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 use std::path::Path;
 
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
 use metastore_proto::KeyValue;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, lacks_revision};
 use crate::format::{Event, History};
 use crate::selection::{Selection, State, apply, detached};
 use crate::snapshot::Snapshot;
@@ -146,8 +147,8 @@ impl Search<'_> {
         let mut lives = HashMap::from([(0, true)]);
         for step in steps.iter().rev() {
             let Some((key, verb)) = &step.undone else { continue };
-            if !lives.contains_key(&step.lease) {
-                lives.insert(step.lease, self.cluster.lease_ttl(step.lease).await?.is_some());
+            if let Entry::Vacant(entry) = lives.entry(step.lease) {
+                entry.insert(self.cluster.lease_ttl(step.lease).await?.is_some());
             }
             if !lives[&step.lease] && !self.selection.range.is_single() {
                 continue;
@@ -198,12 +199,11 @@ impl Search<'_> {
 
     /// Reads the state from the cluster. Gives the moment back as the error if the cluster does not have its revision.
     async fn read_cluster(&self, past: Past) -> anyhow::Result<Result<Past, Past>> {
-        Ok(match self.cluster.has_revision(&self.selection.origin(), past.revision).await? {
-            Some(_) => {
-                Ok(Past { state: self.cluster.state(self.selection, past.revision).await?, ..past })
-            }
-            None => Err(past),
-        })
+        match self.cluster.state(self.selection, past.revision).await {
+            Ok(state) => Ok(Ok(Past { state, ..past })),
+            Err(error) if lacks_revision(&error) => Ok(Err(past)),
+            Err(error) => Err(error),
+        }
     }
 
     /// Without a revision it reads the snapshot's last one, unless the deletion of a root had begun by then.
@@ -247,7 +247,7 @@ impl Search<'_> {
             (end, None) => Ok(end),
             (_, Some(damage)) => Err(damage),
         };
-        let joint = match (&end, may_use_cluster) {
+        let mut joint = match (&end, may_use_cluster) {
             (Ok(end), true) => self.joint(end).await,
             _ => Joint::Foreign,
         };
@@ -269,7 +269,11 @@ impl Search<'_> {
                     end.as_ref().map_err(|error| anyhow::anyhow!("{error:#}; give --at"))?;
                 let mut found = None;
                 if joint != Joint::Foreign {
-                    found = self.last_in_cluster(position.revision + 1).await?.0;
+                    let oldest;
+                    (found, oldest) = self.last_in_cluster(position.revision + 1).await?;
+                    if oldest > position.revision + 1 {
+                        joint = Joint::Compacted;
+                    }
                 }
                 if found.is_none() && joint != Joint::Continues {
                     let end = format!("{}, revision {}", time(*complete_ms), position.revision);

@@ -185,8 +185,7 @@ impl Undo<'_> {
     }
 
     async fn plan(&self, past: &Past, choices: &Choices) -> anyhow::Result<(Plan, State)> {
-        let revision = self.cluster.header(&self.selection.origin()).await?.revision;
-        let present = self.cluster.state(self.selection, revision).await?;
+        let present = self.cluster.present(self.selection).await?;
         Ok((
             plan::plan(self.cluster, self.selection, choices, &past.state, &present).await?,
             present,

@@ -588,7 +588,8 @@ async fn a_wrong_key_loses_no_waiting_file_and_a_new_key_gets_a_snapshot() {
             (waiting() > before + 1).then_some(()).ok_or(String::new())
         })
         .await;
-        drop(keeper);
+        // A kill could cut the last file.
+        keeper.stop();
         setup.compact(revision).await;
         setup.bring_bucket_back();
         setup.encrypt(1);
