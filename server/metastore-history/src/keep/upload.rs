@@ -69,8 +69,17 @@ impl<'a> Uploader<'a> {
 
     async fn list(&mut self) -> anyhow::Result<Newest> {
         let bucket = &self.keeper.bucket;
-        let number = bucket.timeline_numbers().await?.pop().unwrap_or(0);
-        let end = match (bucket.begin(number).await?, Timeline::open(bucket, number).await?) {
+        let mut numbers = bucket.timeline_numbers().await?;
+        // On a disk, the folder of another keeper's new timeline is there before its first file.
+        let (number, timeline) = loop {
+            let Some(number) = numbers.pop() else { break (0, None) };
+            let has_begun = bucket.fetch(&format!("{number:06}/timeline.json")).await?.is_some();
+            let timeline = Timeline::open(bucket, number).await?;
+            if has_begun || timeline.is_some() {
+                break (number, timeline);
+            }
+        };
+        let end = match (bucket.begin(number).await?, timeline) {
             (Some(_), Some(timeline)) => match timeline.end().await? {
                 // Its name is taken. Missing files can be written again.
                 (_, Some(damage @ Damage::Unreadable { .. })) => Err(damage.to_string()),

@@ -158,6 +158,8 @@ async fn two_keepers_and_a_bucket_that_are_killed_at_random_leave_no_hole() {
         let mut random = StdRng::seed_from_u64(seed);
         let mut setup = Setup::new().await;
         let flags = ["--join-interval=1s"];
+        // As when one keeper has made the folder, and not yet its first file.
+        fs::create_dir_all(setup.path("buckets/bucket/history/000001")).unwrap();
         let mut keepers = vec![setup.keep("0", &flags), setup.keep("1", &flags)];
         setup.until_kept(1).await;
         let (writer, _) = writer(setup.client.clone());
