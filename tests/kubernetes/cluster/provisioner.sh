@@ -12,7 +12,8 @@ LOOK_INTERVAL_SECONDS=0.5
 # provide NAMESPACE NAME UID SIZE: a volume for a claim. Its name is the claim's, so none is made twice.
 provide() {
   local volume=pvc-$3
-  mkdir -p "$CLUSTER_DIR/volumes/$volume"
+  # On a full disk, the claim waits for the next look.
+  mkdir -p "$CLUSTER_DIR/volumes/$volume" || return 0
   admin create -f - <<YAML || true
 apiVersion: v1
 kind: PersistentVolume
