@@ -99,14 +99,12 @@ impl<'a> Uploader<'a> {
         let mut pause = RETRY_PAUSE;
         loop {
             let waiting = spool.oldest().await;
-            if self.keeper.progress.lock().is_spare {
-                sleep_until(waiting.written + *interval * SPARE_INTERVALS).await;
-            }
+            self.wait_if_spare(waiting.written).await;
             let stored = Bytes::from(spool.read(&waiting));
             let outcome = match bucket.decode(&waiting.name, &stored) {
                 Ok(file) => {
                     let stored = waiting.name.ends_with(&bucket.extension()).then_some(stored);
-                    self.upload(file, stored).await
+                    self.upload(file, stored, waiting.written).await
                 }
                 // With the right key it is still good.
                 Err(error)
@@ -133,12 +131,20 @@ impl<'a> Uploader<'a> {
         }
     }
 
+    /// Leaves the other keeper the time to upload the changes of a file that was written to the spool at that moment.
+    async fn wait_if_spare(&self, written: Instant) {
+        if self.keeper.progress.lock().is_spare {
+            sleep_until(written + self.keeper.interval * SPARE_INTERVALS).await;
+        }
+    }
+
     /// Makes sure that the bucket has the changes of a file; `stored` is its encoded form. Returns an end if the changes after it
     /// must be recorded again.
     async fn upload(
         &mut self,
         mut file: History,
         mut stored: Option<Bytes>,
+        written: Instant,
     ) -> anyhow::Result<Option<End>> {
         let Keeper { bucket, cluster, .. } = self.keeper;
         if now_ms() - self.done_ms > self.intervals_ms(GONE_INTERVALS) {
@@ -168,6 +174,8 @@ impl<'a> Uploader<'a> {
                     let stored = stored.take().map_or_else(|| bucket.encode(&file), Ok)?;
                     let end = self.write(number, &file, stored).await?;
                     self.newest = Some(Newest { number, end: Ok(end) });
+                    // If the other keeper's file was there, its next one has the rest.
+                    self.wait_if_spare(written).await;
                     continue;
                 }
                 if continues || is_passed {

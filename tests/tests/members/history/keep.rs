@@ -200,6 +200,26 @@ async fn two_keepers_and_a_bucket_that_are_killed_at_random_leave_no_hole() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn two_keepers_do_not_take_turns() {
+    const FILES: usize = 30;
+    within(async {
+        let setup = Setup::new().await;
+        let keepers = [setup.kept(&[]).await, setup.keep("second", &[])];
+        let (writer, _) = writer(setup.client.clone());
+        eventually("the keepers have written many files", LIMIT, || async {
+            let files = setup.files("000001/changes").len();
+            (files >= FILES).then_some(()).ok_or(files.to_string())
+        })
+        .await;
+        writer.abort();
+        // On a busy machine a keeper can be late, and the spare then takes over.
+        let turns = |keeper: &Keeper| keeper.log().matches("writes the history now").count();
+        assert!(keepers.iter().map(turns).sum::<usize>() < FILES / 3);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn changes_wait_on_disk_while_the_bucket_is_away() {
     within(async {
         let mut setup = Setup::new().await;
