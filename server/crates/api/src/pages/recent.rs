@@ -77,31 +77,40 @@ async fn recent<B>(member: &Member, request: &Request<B>) -> Result<Value, Reque
     Ok(member.recent(seconds.unwrap_or(u32::MAX)).await?)
 }
 
-/// Returns the revision that deleted a key, if the client may read that key.
-async fn deletion<B>(member: &Member, request: &Request<B>) -> Result<Value, RequestError> {
+/// Returns the result of `read`, if the client may read the range both before and after it.
+async fn authorized<B, T>(
+    member: &Member,
+    request: &Request<B>,
+    key: &[u8],
+    range_end: &[u8],
+    read: impl Future<Output = Result<T, RequestError>>,
+) -> Result<T, RequestError> {
     let credentials = credentials(request.headers(), request.extensions());
-    let key = parameter(request, "key");
     let identity = member
         .keyspace
-        .authorize(&credentials, |state, identity| state.check_range(identity, &key, b""))
+        .authorize(&credentials, |state, identity| state.check_range(identity, key, range_end))
         .await?;
-    let revision = member.keyspace.reader().deletion(&key)?;
+    let found = read.await?;
     member.keyspace.check_unchanged(identity.as_ref())?;
+    Ok(found)
+}
+
+/// Returns the revision that deleted a key, if the client may read that key.
+async fn deletion<B>(member: &Member, request: &Request<B>) -> Result<Value, RequestError> {
+    let key = parameter(request, "key");
+    let read = async { Ok(member.keyspace.reader().deletion(&key)?) };
+    let revision = authorized(member, request, &key, b"", read).await?;
     Ok(json!({ "revision": revision }))
 }
 
 /// Returns what a keeper of the history has of a key, if the client may read that key.
 async fn history<B>(member: &Member, request: &Request<B>) -> Result<Value, RequestError> {
-    let credentials = credentials(request.headers(), request.extensions());
     let key = parameter(request, "key");
-    let identity = member
-        .keyspace
-        .authorize(&credentials, |state, identity| state.check_range(identity, &key, b""))
-        .await?;
     let before = String::from_utf8_lossy(&parameter(request, "before")).parse().unwrap_or(0);
-    let found =
-        member.keepers.look_up(key.into(), before).await.map_err(RequestError::Unavailable)?;
-    member.keyspace.check_unchanged(identity.as_ref())?;
+    let read = async {
+        member.keepers.look_up(key.clone().into(), before).await.map_err(RequestError::Unavailable)
+    };
+    let found = authorized(member, request, &key, b"", read).await?;
     let known = |number: i64| (number > 0).then_some(number);
     let versions = found.versions.iter().filter_map(|version| {
         let pair = version.pair.as_ref()?.decode().ok()?;
@@ -124,17 +133,19 @@ async fn history<B>(member: &Member, request: &Request<B>) -> Result<Value, Requ
 
 /// Returns folders or names below a prefix, if the client may read all of them.
 async fn browse<B>(member: &Member, request: &Request<B>) -> Result<Value, RequestError> {
-    let credentials = credentials(request.headers(), request.extensions());
     let prefix = parameter(request, "prefix");
+    let key: &[u8] = if prefix.is_empty() { b"\0" } else { &prefix };
+    let read = look_through(member, request, prefix.clone());
+    authorized(member, request, key, &prefix_end(&prefix), read).await
+}
+
+async fn look_through<B>(
+    member: &Member,
+    request: &Request<B>,
+    prefix: Vec<u8>,
+) -> Result<Value, RequestError> {
     let after = parameter(request, "after");
     let words = parameter(request, "words").to_ascii_lowercase();
-    let key: &[u8] = if prefix.is_empty() { b"\0" } else { &prefix };
-    let identity = member
-        .keyspace
-        .authorize(&credentials, |state, identity| {
-            state.check_range(identity, key, &prefix_end(&prefix))
-        })
-        .await?;
     let place = BROWSING.acquire().await.map_err(|_| EtcdError::Stopped)?;
     let reader = member.keyspace.reader();
     let wants_folders = request.uri().path() == FOLDERS_PATH;
@@ -153,9 +164,7 @@ async fn browse<B>(member: &Member, request: &Request<B>) -> Result<Value, Reque
         let names = reader.names(&prefix, &words, &after, NAMES_MAX, &|| client.is_closed());
         names.map(show_names)
     });
-    let found = work.await.map_err(|_| EtcdError::Stopped)??;
-    member.keyspace.check_unchanged(identity.as_ref())?;
-    Ok(found)
+    Ok(work.await.map_err(|_| EtcdError::Stopped)??)
 }
 
 fn show_folders(folders: Vec<Folder>) -> Value {
