@@ -25,7 +25,7 @@ const DISK_PROBE_BYTES: usize = 4096;
 #[derive(Parser)]
 #[command(name = "bench")]
 struct Arguments {
-    /// A subset in three to four minutes.
+    /// A subset in about ten minutes.
     #[arg(long)]
     quick: bool,
     /// All rows, with shorter loads, in less than 25 minutes.
