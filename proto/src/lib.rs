@@ -33,6 +33,10 @@ pub use encoded_key_value::{EncodedKeyValue, KeyValue, encoded_field_bytes, vari
 /// Longest command in the log. Members send each other up to 256 MiB in one message.
 pub const COMMAND_BYTES_MAX: usize = 255 << 20;
 
+/// Metadata of a watch stream, with any value: its responses may come 20 ms late, so that the member can send many in one write.
+/// etcd ignores it.
+pub const WATCH_PATIENT_KEY: &str = "metastore-patient";
+
 /// `mvccpb`: events.
 #[allow(missing_docs, clippy::all)]
 pub mod mvccpb {

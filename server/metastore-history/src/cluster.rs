@@ -16,12 +16,13 @@ use metastore_proto::etcdserverpb::{
     WatchProgressRequest, WatchRequest, WatchResponse,
 };
 use metastore_proto::rpc::{self, Rpc};
-use metastore_proto::{EncodedKeyValue, KeyValue};
+use metastore_proto::{EncodedKeyValue, KeyValue, WATCH_PATIENT_KEY};
 use metastore_revision_model::{KeyRange, RangeEnd};
 use prost::Message;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
-use tonic::{Status, Streaming};
+use tonic::metadata::MetadataValue;
+use tonic::{Request, Status, Streaming};
 
 use crate::format::{Event, Position};
 use crate::selection::{Selection, State, detached};
@@ -260,7 +261,9 @@ impl Cluster {
         let (requests, mut queue) = mpsc::channel(1);
         let later = stream::poll_fn(move |context| queue.poll_recv(context));
         let mut client = WatchClient::new(self.0.clone()).max_decoding_message_size(usize::MAX);
-        let responses = in_time(client.watch(stream::iter([create]).chain(later))).await?;
+        let mut request = Request::new(stream::iter([create]).chain(later));
+        request.metadata_mut().insert(WATCH_PATIENT_KEY, MetadataValue::from_static("true"));
+        let responses = in_time(client.watch(request)).await?;
         let (responses, received) = (responses.into_inner(), Instant::now());
         Ok(Watch { responses, requests, fragments: Vec::new(), received, progress_revision: 0 })
     }

@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
@@ -16,6 +16,7 @@ use metastore_grpc::{CountedCall, RequestBody, ResponseBody, call, rpc};
 use metastore_keyspace::Keyspace;
 use metastore_keyspace::auth::Credentials;
 use metastore_keyspace::limits::{Reservation, Resource};
+use metastore_proto::WATCH_PATIENT_KEY;
 use metastore_proto::codec::SmallBufferCodec;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::{
@@ -24,6 +25,7 @@ use metastore_proto::etcdserverpb::{
 use metastore_telemetry::metrics::METRICS;
 use metastore_watch::WatchOutput;
 use prost::Message;
+use tokio::time::{Sleep, sleep};
 use tonic::codec::Codec;
 use tonic::{Code, Status, Streaming};
 
@@ -33,6 +35,9 @@ use crate::early_progress::WatchedStream;
 
 /// Bytes of responses that go into one HTTP/2 data frame before the connection may send it.
 const FRAME_BYTES_MAX: usize = 256 * 1024;
+
+/// Time after a frame in which a patient client gets no other. A write for each event would cost a twentieth of a put.
+const PATIENT_PAUSE: Duration = Duration::from_millis(20);
 
 /// The reason of a watch that its client's limit refuses, as a status is printed in Go.
 const TOO_MANY_WATCHES: &str =
@@ -57,6 +62,7 @@ pub async fn serve(
     };
     let mut counted = CountedCall::start(&rpc::WATCH, &parts.headers);
     let bytes_max = services.options().receive_bytes_max;
+    let is_patient = parts.headers.contains_key(WATCH_PATIENT_KEY);
     let begun =
         StreamCall::begin(services, parts.headers, parts.extensions, false, AllowedClients::All);
     let call = match begun.await {
@@ -85,6 +91,7 @@ pub async fn serve(
         end: End::Open,
         counted,
         reservations,
+        pause: is_patient.then(|| Box::pin(sleep(Duration::ZERO))),
     };
     call::answer(ResponseBody::pieces(body))
 }
@@ -104,6 +111,8 @@ struct WatchBody {
     counted: CountedCall,
     /// `None`: the client has no limits.
     reservations: Option<Reservations>,
+    /// Until its end, responses stay in the queue. `None`: the client is not patient.
+    pause: Option<Pin<Box<Sleep>>>,
 }
 
 /// Shares of the client's limits that a watch stream holds.
@@ -257,6 +266,9 @@ impl HttpBody for WatchBody {
             this.poll_requests(context);
             this.poll_end(context);
         }
+        if let (End::Open, Some(pause)) = (&this.end, &mut this.pause) {
+            ready!(pause.poll_unpin(context));
+        }
         let mut buffer = BytesMut::new();
         let mut events = 0;
         let started = Instant::now();
@@ -275,6 +287,13 @@ impl HttpBody for WatchBody {
         }
         if !buffer.is_empty() {
             observe_frame(started.elapsed(), events);
+            // After a full frame, more is waiting.
+            if let Some(pause) = &mut this.pause
+                && events > 0
+                && buffer.len() < FRAME_BYTES_MAX
+            {
+                pause.as_mut().reset((started + PATIENT_PAUSE).into());
+            }
             return Poll::Ready(Some(Ok(Frame::data(buffer.freeze()))));
         }
         match std::mem::replace(&mut this.end, End::Sent) {
