@@ -884,6 +884,16 @@ async fn a_watch_hides_heartbeats_and_no_other_change() {
         page.click("Continue").await;
         page.shows("300 of 309 are hidden.").await;
         page.shows("waitTime: 5 → 500").await;
+
+        // Of a flood, the list has the newest changes and the number of the others.
+        page.click("Pause").await;
+        let put = |number| client.put(format!("flood/{number}"), "");
+        futures::future::try_join_all((0..2000).map(put)).await.unwrap();
+        client.put("last", "").await.unwrap();
+        page.shows("Paused. 2,001 changes wait.").await;
+        page.click("Continue").await;
+        page.shows("+ last").await;
+        page.shows("Changes that came too quickly to be shown: 1,702.").await;
         page.close().await;
     })
     .await;

@@ -66,10 +66,10 @@ export async function show({ main, parameters: first, signal, tell }) {
     const element = h(`tr.${type}`, h("td.soft", at && time(at)), h("td.mark", { title: type }, MARKS[type]), h("td.key", name), h("td", text), h("td.number.soft", number(after.revision)));
     return Object.assign(element, { words: `${key} ${text}`.toLowerCase(), isQuiet: type === "changed" && isHeartbeat(event), folder: relative(folderOf(key)).split("/", prefix.defaultValue ? 1 : 3).join("/").replace(/\/$/, "") });
   }
-  // Makes rows of the changes that wait, from the newest on, until the list is full.
+  // Makes rows of the changes that wait, from the newest on, until the list has room only for the number of the others.
   function takeWaiting() {
     const rows = [];
-    for (let shown = 0; waiting.length && shown < ROWS_MAX; shown += matches(rows.at(-1))) rows.push(row(waiting.pop()));
+    for (let shown = 0; waiting.length && shown < ROWS_MAX - 1; shown += matches(rows.at(-1))) rows.push(row(waiting.pop()));
     dropped += waiting.splice(0).length;
     if (dropped) rows.push(gap(Date.now(), `Changes that came too quickly to be shown: ${number(dropped)}. A longer prefix helps.`));
     dropped = 0;
