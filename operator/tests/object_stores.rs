@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use metastore_proto::etcdserverpb as pb;
 use metastore_tests::member::free_port;
 use metastore_tests::programs::subject;
 use metastore_tests::{Client, Member, MemberBuilder, eventually};
@@ -31,7 +32,7 @@ const AZURE_ACCOUNT: &str = "devstoreaccount1";
 const AZURE_KEY: &str =
     "Eby8vdM02xNOcqFlqUwJPLlmEtlCDXJ1OUzFT50uSRZ6IFsuFq2UVErCz4I6tq/K1SZFPTOtr/KBHBeksoGMGw==";
 
-/// A server of objects; it ends with the test.
+/// A server of objects, or a keeper; it ends with the test.
 struct Server {
     process: Child,
     log: PathBuf,
@@ -241,16 +242,22 @@ async fn backups_in_s3() {
     back_up_and_restore(right, wrong).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "it needs servers of objects: `make e2e-object-stores` runs it"]
-async fn backups_in_azure() {
-    let folder = tempfile::tempdir().unwrap();
+/// Starts azurite with the container `backups`, and returns its port, too.
+async fn azure(folder: &Path) -> (Server, u16) {
     let port = free_port();
     let port_text = port.to_string();
     let arguments =
         ["--silent", "--skipApiVersionCheck", "--blobPort", &port_text, "--location", "data"];
-    let _server = Server::start(folder.path(), port, "azurite-blob", &arguments).await;
+    let server = Server::start(folder, port, "azurite-blob", &arguments).await;
     make_container(port, "backups").await;
+    (server, port)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "it needs servers of objects: `make e2e-object-stores` runs it"]
+async fn backups_in_azure() {
+    let folder = tempfile::tempdir().unwrap();
+    let (_server, port) = azure(folder.path()).await;
     let target = |key: &str| Target {
         store: json!({"azure": {
             "account": AZURE_ACCOUNT, "container": "backups", "prefix": "a/b",
@@ -260,6 +267,52 @@ async fn backups_in_azure() {
     };
     let guessed = AZURE_KEY.replace("Eby8", "Ebz8");
     back_up_and_restore(target(AZURE_KEY), target(&guessed)).await;
+}
+
+/// `tests/history.sh` has the tests with S3.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "it needs servers of objects: `make e2e-object-stores` runs it"]
+async fn two_keepers_write_a_history_into_azure() {
+    let folder = tempfile::tempdir().unwrap();
+    let (_server, port) = azure(folder.path()).await;
+    let (member, wanted) = filled().await;
+    let command = |arguments: &[&str]| {
+        let mut command = Command::new(subject().path().with_file_name("metastore-history"));
+        command.args(arguments).current_dir(folder.path()).envs([
+            ("ETCDCTL_ENDPOINTS", member.endpoint().as_str()),
+            ("AZURE_STORAGE_ACCOUNT_NAME", AZURE_ACCOUNT),
+            ("AZURE_STORAGE_ACCOUNT_KEY", AZURE_KEY),
+            ("AZURE_STORAGE_ENDPOINT", &format!("http://127.0.0.1:{port}/{AZURE_ACCOUNT}")),
+        ]);
+        command
+    };
+    let _keepers = ["first", "second"].map(|name| {
+        let log = folder.path().join(format!("{name}.log"));
+        let mut keep = command(&["keep", "--to=az://backups/a", "--interval=200ms"]);
+        keep.args(["--spool-dir", name]).stderr(fs::File::create(&log).unwrap());
+        Server { process: keep.spawn().unwrap(), log }
+    });
+    let until_kept = async |revision: i64| {
+        eventually(&format!("revision {revision} is kept"), LIMIT * 2, || async {
+            let output = command(&["status", "--from=az://backups/a", "-w", "json"]).output();
+            let status: Value = serde_json::from_slice(&output.unwrap().stdout).unwrap_or_default();
+            let timeline = &status["timelines"][0];
+            let is_kept = timeline["revision"] == revision && timeline["snapshots"] != 0;
+            (is_kept && status["holes"] == 0).then_some(()).ok_or(status.to_string())
+        })
+        .await;
+    };
+    let client = member.client();
+    until_kept(client.get("any").await.unwrap().1).await;
+
+    let all = pb::DeleteRangeRequest { key: "k".into(), range_end: "m".into(), prev_kv: false };
+    client.kv.clone().delete_range(all).await.unwrap();
+    let revision = client.put("clock", "").await.unwrap();
+    until_kept(revision).await;
+    client.kv.clone().compact(pb::CompactionRequest { revision, physical: true }).await.unwrap();
+    let undo = command(&["undo", "prefix=", "--from=az://backups/a", "--yes"]).output().unwrap();
+    assert!(undo.status.success(), "{undo:?}");
+    assert_eq!(digests(&client).await, wanted);
 }
 
 /// Makes a container, with a signature as Azure wants it.
