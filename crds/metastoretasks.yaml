@@ -412,6 +412,14 @@ spec:
                     default: false
                     description: "Also change and delete keys, so that all are as at that moment. False: only missing keys are written."
                     type: boolean
+                  plannedAt:
+                    description: |-
+                      `status.undo.plannedAt` of a dry run. `exact` then leaves the keys alone that clients have written since. Absent: the
+                      task makes its own plan.
+                    format: int64
+                    minimum: 1.0
+                    nullable: true
+                    type: integer
                   trustEncryptionKeys:
                     default: false
                     description: |-
@@ -573,6 +581,11 @@ spec:
                     description: >-
                       Number of keys that were not written, for example because a client changed them
                       meanwhile.
+                    format: int64
+                    type: integer
+                  plannedAt:
+                    default: 0
+                    description: The revision of the cluster when the plan was made.
                     format: int64
                     type: integer
                   revision:

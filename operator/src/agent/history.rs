@@ -8,6 +8,7 @@ use anyhow::{Context as _, anyhow};
 use metastore_operator_api::UndoStatus;
 use metastore_operator_core::{BackupReport, VerifyReport};
 use serde::de::DeserializeOwned;
+use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 use super::{AgentSettings, MESSAGE_BYTES_MAX, SnapshotStatus, connect, restore_and_compare, text};
 
@@ -73,17 +74,27 @@ async fn run<T: DeserializeOwned>(
     command: &str,
     arguments: &[&str],
 ) -> anyhow::Result<T> {
-    let output = tokio::process::Command::new("metastore-history")
+    let mut process = tokio::process::Command::new("metastore-history")
         .args([command, "--write-out=json", "--scratch-dir"])
         .arg(&settings.scratch_folder)
         .args(&settings.history_flags)
         .args(arguments)
         .stdin(Stdio::null())
-        .output()
-        .await
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
         .context("metastore-history cannot be started")?;
-    let log = String::from_utf8_lossy(&output.stderr);
-    tracing::info!(command, output = %log, "metastore-history has ended");
+    let mut lines = BufReader::new(process.stderr.take().context("it has no stderr")?).lines();
+    // Line by line: the log of an undo that is interrupted must have its plan.
+    let log = async {
+        let mut log = String::new();
+        while let Some(line) = lines.next_line().await? {
+            tracing::info!(command, "{line}");
+            log = log + &line + "\n";
+        }
+        Ok(log)
+    };
+    let (output, log) = tokio::try_join!(process.wait_with_output(), log)?;
     serde_json::from_slice(&output.stdout).map_err(|_| match log.rsplit_once("Error: ") {
         Some((_, error)) => anyhow!("{}", error.trim()),
         None => anyhow!("metastore-history {command}: {}: {}", output.status, log.trim()),

@@ -376,20 +376,25 @@ impl Plugin {
             what: wanted.what,
             at: wanted.at.map(fixed_moment),
             exact: wanted.exact,
-            dry_run: wanted.dry_run || !wanted.yes,
+            // Also with --yes: the second task then names its revision, with which an interrupted undo is repeated.
+            dry_run: true,
+            planned_at: None,
             with: wanted.with,
             without: wanted.without,
             trust_encryption_keys: wanted.trust_encryption_keys,
         };
         let plan = self.run_undo(cluster, &undo).await?;
-        if wanted.dry_run || wanted.yes || plan.create + plan.change + plan.delete == 0 {
+        if wanted.dry_run || plan.create + plan.change + plan.delete == 0 {
             return Ok(());
         }
-        eprint!("Go on? ");
-        let mut line = String::new();
-        std::io::stdin().read_line(&mut line)?;
-        if !matches!(line.trim(), "y" | "yes") {
-            bail!("the reply is not yes: nothing was written");
+        if !wanted.yes {
+            eprint!("Go on? ");
+            let mut line = String::new();
+            std::io::stdin().read_line(&mut line)?;
+            if !matches!(line.trim(), "y" | "yes") {
+                bail!("the reply is not yes: nothing was written");
+            }
+            undo.planned_at = Some(plan.planned_at).filter(|revision| *revision > 0);
         }
         undo.dry_run = false;
         // A time stays: after a restore, two timelines may have its revision.

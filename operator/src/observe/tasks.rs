@@ -42,6 +42,7 @@ pub(crate) async fn observe(
         observed.push(TaskObservation {
             name,
             uid,
+            created: task.creation_timestamp().map(|time| time.0),
             status: task.status.unwrap_or_default(),
             spec: task.spec,
             job,

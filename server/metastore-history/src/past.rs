@@ -80,25 +80,29 @@ impl Search<'_> {
                 self.in_snapshot(snapshot, Some(revision)).await
             }
             (Source::Snapshot(snapshot), None) => self.in_snapshot(snapshot, None).await,
-            (Source::Cluster, moment) => {
-                const ADVICE: &str = "give --from with a kept history or a snapshot file";
-                let past = match moment {
-                    Some(Moment::Revision(revision)) => Past { revision, ..Past::default() },
-                    _ => match self.last_in_cluster(1).await? {
-                        (Some(past), _) => past,
-                        (None, oldest) => bail!(
-                            "{} since revision {oldest}, the oldest in the cluster; {ADVICE}",
-                            self.nothing()
-                        ),
-                    },
-                };
-                let revision = past.revision;
-                let cause =
-                    past.cause.as_ref().map(|cause| format!("{cause}, and ")).unwrap_or_default();
-                let past = self.read_cluster(past).await?;
-                past.ok().with_context(|| format!("{cause}the cluster does not have revision {revision}: it is compacted or in the future; {ADVICE}"))
+            (Source::Cluster, Some(Moment::Revision(revision))) => {
+                self.in_cluster(Some(revision)).await
             }
+            (Source::Cluster, None) => self.in_cluster(None).await,
         }
+    }
+
+    async fn in_cluster(&self, revision: Option<i64>) -> anyhow::Result<Past> {
+        const ADVICE: &str = "give --from with a kept history or a snapshot file";
+        let past = match revision {
+            Some(revision) => Past { revision, ..Past::default() },
+            None => match self.last_in_cluster(1).await? {
+                (Some(past), _) => past,
+                (None, oldest) => bail!(
+                    "{} since revision {oldest}, the oldest in the cluster; {ADVICE}",
+                    self.nothing()
+                ),
+            },
+        };
+        let revision = past.revision;
+        let cause = past.cause.as_ref().map(|cause| format!("{cause}, and ")).unwrap_or_default();
+        let past = self.read_cluster(past).await?;
+        past.ok().with_context(|| format!("{cause}the cluster does not have revision {revision}: it is compacted or in the future; {ADVICE}"))
     }
 
     fn nothing(&self) -> String {
@@ -251,6 +255,16 @@ impl Search<'_> {
             (Ok(end), true) => self.joint(end).await,
             _ => Joint::Foreign,
         };
+        // The cluster may still have revisions from before the first timeline.
+        let is_own_history = joint != Joint::Foreign;
+        let earlier = |past| Past { is_own_history, ..past };
+        if let Some(Moment::Revision(revision)) = moment
+            && is_own_history
+            && timelines.iter().all(|timeline| revision < timeline.oldest_revision())
+            && let Ok(past) = self.in_cluster(Some(revision)).await
+        {
+            return Ok(earlier(past));
+        }
         let mut warnings = Vec::new();
         let (timeline, mut past) = match (moment, &end) {
             (Some(Moment::Revision(revision)), Ok(end))
@@ -279,22 +293,33 @@ impl Search<'_> {
                     let end = format!("{}, revision {}", time(*complete_ms), position.revision);
                     warnings.push(format!("the history ends at {end}, and does not reach this cluster's present; a later deletion is not in it"));
                 }
-                let past = match found {
-                    Some(past) => past,
-                    None => self.last_in_timeline(newest, position.revision).await?.ok_or_else(|| {
-                        let advice = match timelines.len() {
-                            1 => "`log` shows its changes, and --at takes any moment",
-                            _ => "before that is a hole; find the moment with `log`, and give it as --at",
-                        };
-                        let (nothing, oldest) = (self.nothing(), newest.oldest_revision());
-                        NoDeletion(format!("{nothing} since revision {oldest}, where timeline {} begins; {advice}", newest.number))
-                    })?,
-                };
+                if found.is_none() {
+                    found = self.last_in_timeline(newest, position.revision).await?;
+                }
+                if found.is_none()
+                    && is_own_history
+                    && let Ok(past) = self.in_cluster(None).await
+                {
+                    return Ok(earlier(past));
+                }
+                let past = found.ok_or_else(|| {
+                    let advice = match timelines.len() {
+                        1 => "`log` shows its changes, and --at takes any moment",
+                        _ => {
+                            "before that is a hole; find the moment with `log`, and give it as --at"
+                        }
+                    };
+                    let (nothing, oldest) = (self.nothing(), newest.oldest_revision());
+                    NoDeletion(format!(
+                        "{nothing} since revision {oldest}, where timeline {} begins; {advice}",
+                        newest.number
+                    ))
+                })?;
                 (newest, past)
             }
         };
         past.timeline = Some(timeline.number);
-        past.is_own_history = joint != Joint::Foreign;
+        past.is_own_history = is_own_history;
         if joint == Joint::Foreign && moment.is_some() && may_use_cluster {
             warnings.push("this cluster does not continue the history: it is another one, was restored, or the user may not compare them".to_owned());
         }

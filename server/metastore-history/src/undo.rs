@@ -46,6 +46,8 @@ const SENDS_MAX: usize = 5;
 /// Kinds or names in one line of the plan, and warnings in the plan.
 const SHOWN_MAX: usize = 8;
 
+const WRITTEN_SINCE: &str = "a client has written them since the plan";
+
 /// The flags of `undo`.
 #[derive(Default, clap::Args)]
 pub struct Flags {
@@ -69,6 +71,9 @@ pub struct Flags {
     /// Compare again after this time, and repair what a controller of Kubernetes has deleted meanwhile. 0s: do not
     #[arg(long, default_value = "30s", value_parser = text::duration, value_name = "DURATION")]
     compare_after: Duration,
+    /// The revision of a dry run that the user has confirmed. Keys that clients have written since are not changed or deleted
+    #[arg(long, hide = true)]
+    planned_at: Option<i64>,
     /// The command by which the user has called this one, for the line that says how to take the undo back
     #[arg(long, hide = true)]
     command_name: Option<String>,
@@ -82,6 +87,7 @@ pub struct Flags {
 #[serde(rename_all = "camelCase")]
 pub struct Report {
     revision: i64,
+    planned_at: i64,
     timeline: Option<u32>,
     create: usize,
     change: usize,
@@ -147,16 +153,24 @@ impl Undo<'_> {
     pub async fn run(&mut self, source: &Source, scratch_folder: &Path) -> anyhow::Result<()> {
         let Self { cluster, selection, flags, .. } = *self;
         // Fails early for wrong endpoints or credentials.
-        cluster.header(&selection.origin()).await?;
+        let planned_at = cluster.header(&selection.origin()).await?.revision;
         let search = Search { cluster, selection, is_exact: flags.choices.exact, scratch_folder };
         let past = search.past(source, flags.at, flags.source.timeline.is_none()).await?;
-        let (plan, present) = self.plan(&past, &flags.choices).await?;
+        let (mut plan, present) = self.plan(&past, &flags.choices).await?;
         let root = selection.root.as_ref().filter(|root| {
             let is_marked =
                 |state: &State| state.get(*root).map(|pair| selection.registry.is_marked(pair));
             is_marked(&present) == Some(true) && is_marked(&past.state) == Some(false)
         });
+        // The controller writes a marked root again and again.
+        let is_newer = |write: &mut Write| {
+            flags.planned_at.is_some_and(|revision| write.present_revision > revision)
+                && Some(&write.key) != root
+        };
+        let newer = plan.writes.extract_if(.., is_newer).map(|write| write.item).collect();
         self.show(&past, &plan, root.is_some());
+        self.report.planned_at = planned_at;
+        self.name_failures(Failures::from([(WRITTEN_SINCE.to_owned(), newer)]));
         if plan.writes.is_empty() {
             anyhow::ensure!(
                 !past.state.is_empty() || flags.choices.exact,
@@ -529,9 +543,7 @@ impl Undo<'_> {
                             self.report.written += usize::from(is_written);
                             match is_written {
                                 true => done.push(write.clone()),
-                                false => {
-                                    fail("a client has written them since the plan".into(), write)
-                                }
+                                false => fail(WRITTEN_SINCE.into(), write),
                             }
                         }
                     }

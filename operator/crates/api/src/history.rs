@@ -76,7 +76,7 @@ pub struct HistoryStatus {
     pub unknown_since: Option<Time>,
 }
 
-/// Bring deleted keys back into the running cluster.
+/// Bring deleted keys back into the running cluster. A task that cannot start within an hour fails.
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct UndoTask {
@@ -94,6 +94,11 @@ pub struct UndoTask {
     /// Write no key, and only put the plan into `status.undo`.
     #[serde(default)]
     pub dry_run: bool,
+    /// `status.undo.plannedAt` of a dry run. `exact` then leaves the keys alone that clients have written since. Absent: the
+    /// task makes its own plan.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1))]
+    pub planned_at: Option<i64>,
     /// Kinds of Kubernetes that come back although controllers make them anew, such as `pods`.
     #[serde(default)]
     #[schemars(length(max = 32), inner(length(min = 1, max = 253)))]
@@ -114,6 +119,9 @@ pub struct UndoTask {
 pub struct UndoStatus {
     /// The revision whose values come back. After a dry run without `at`, use it as `at`.
     pub revision: i64,
+    /// The revision of the cluster when the plan was made.
+    #[serde(default)]
+    pub planned_at: i64,
     /// Number of keys that the plan creates.
     pub create: i64,
     /// Number of keys that it changes.

@@ -500,6 +500,8 @@ pub struct TaskObservation {
     pub spec: TaskSpec,
     /// How far it is.
     pub status: TaskStatus,
+    /// When it was made. `None`: Kubernetes does not report it.
+    pub created: Option<Timestamp>,
     /// The Job of an undo.
     pub job: JobState,
 }

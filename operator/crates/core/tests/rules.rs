@@ -587,6 +587,7 @@ fn a_lost_majority_is_waited_for() {
 
 fn task(spec: TaskSpec) -> TaskObservation {
     TaskObservation {
+        created: None,
         job: JobState::Missing,
         uid: String::new(),
         name: "t".into(),
@@ -1146,6 +1147,7 @@ fn a_slow_member_stays_while_the_fault_may_be_another() {
 fn a_task_that_moves_the_leader_anywhere_does_it_once() {
     let (spec, mut seen) = healthy(3);
     seen.tasks = vec![TaskObservation {
+        created: None,
         job: JobState::Missing,
         uid: String::new(),
         name: "t".into(),

@@ -65,6 +65,7 @@ impl JobMaker<'_> {
             Some(undo.what.clone()),
             Some(if undo.dry_run { "--dry-run" } else { "--yes" }.to_owned()),
             undo.at.as_ref().map(|at| format!("--at={at}")),
+            undo.planned_at.map(|revision| format!("--planned-at={revision}")),
             undo.exact.then(|| "--exact".to_owned()),
             (!undo.with.is_empty()).then(|| format!("--with={}", undo.with.join(","))),
             (!undo.without.is_empty()).then(|| format!("--without={}", undo.without.join(","))),
@@ -165,7 +166,8 @@ fn deployment(
         "spec": {
             "replicas": if cluster.spec.hibernated { 0 } else { history.replicas },
             // A quota may have no room for one more Pod, and `Recreate` would wait for a Pod on a lost node.
-            "strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 0, "maxUnavailable": 1}},
+            // A spare that finds no node must not keep the other Pod from its update.
+            "strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 0, "maxUnavailable": "100%"}},
             "revisionHistoryLimit": 2,
             "selector": selector,
             "template": template,

@@ -36,6 +36,8 @@ pub struct Keeper {
 pub struct Progress {
     /// The newest timeline and its end, once it has this cluster's changes.
     pub stored: Option<(u32, End)>,
+    /// The time up to which the bucket itself says that it has every change. That of `stored` can be later.
+    pub uploaded_ms: i64,
     /// Whether another keeper has written the last file.
     pub is_spare: bool,
     /// Of all files of changes that this process has written.
@@ -83,6 +85,7 @@ impl Keeper {
         };
         if let Some((_, end)) = progress.stored {
             status.set_end(end);
+            status.until = Some(crate::text::time(progress.uploaded_ms));
         }
         status
     }

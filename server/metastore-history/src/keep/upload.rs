@@ -11,7 +11,7 @@ use metastore_object_stores::artifact::OTHER_KEY;
 use metastore_revision_model::KeyRange;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::progress::{GONE_INTERVALS, Keeper, SEEN_INTERVALS};
+use super::progress::{GONE_INTERVALS, Keeper, Progress, SEEN_INTERVALS};
 use crate::bucket::{Begin, Seen, Unreadable};
 use crate::format::{History, Position};
 use crate::text::{later, milliseconds, now_ms};
@@ -289,7 +289,8 @@ impl<'a> Uploader<'a> {
             self.seen_ms = now_ms();
         }
         self.newest = Some(Newest { number: timeline, end: Ok(end) });
-        let stored = &mut self.keeper.progress.lock().stored;
+        let Progress { stored, uploaded_ms, .. } = &mut *self.keeper.progress.lock();
+        *uploaded_ms = later(*uploaded_ms, end.complete_ms);
         let confirmed_ms = stored.map_or(0, |(_, before)| before.complete_ms);
         *stored =
             Some((timeline, End { complete_ms: later(end.complete_ms, confirmed_ms), ..end }));

@@ -200,6 +200,39 @@ async fn two_keepers_and_a_bucket_that_are_killed_at_random_leave_no_hole() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_new_history_hides_no_deletion_that_the_cluster_has() {
+    within(async {
+        let setup = Setup::new().await;
+        let moment = format!("--at={}", setup.put("a", "old").await);
+        setup.delete_prefix("a").await;
+        setup.put("clock", "").await;
+        let _keeper = setup.kept(&[]).await;
+        let from = setup.from();
+        assert_has(&setup.run(&["undo", "key=a", &from, &moment, "--dry-run"]), "create");
+        setup.run(&["undo", "key=a", &from, "--yes"]);
+        assert_eq!(setup.keys("a").await["a"].0, "old");
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_time_that_a_keeper_reports_can_be_restored() {
+    within(async {
+        let setup = Setup::new().await;
+        let keeper = setup.kept(&[]).await;
+        let revision = setup.put_kept("a", "").await;
+        // Without changes, the end of the bucket moves only now and then.
+        for _ in 0..5 {
+            sleep(Duration::from_millis(300)).await;
+            let until = keeper.status()["until"].as_str().unwrap().to_owned();
+            let exported = setup.exported(&until);
+            assert!(exported.as_ref().is_ok_and(|found| *found <= revision), "{exported:?}");
+        }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn two_keepers_do_not_take_turns() {
     const FILES: usize = 30;
     within(async {

@@ -92,6 +92,18 @@ async fn a_key_that_a_client_writes_after_the_plan_stays() {
             .map(|(key, (value, _))| format!("{key}={value}"))
             .collect();
         assert_eq!(values, ["a/1=old", "a/2=new", "a/4=old"]);
+
+        // As the operator does it: the plan and the writes are two runs.
+        let moment = format!("--at={}", setup.put("b/1", "old").await);
+        setup.put("b/1", "wrong").await;
+        let undo = ["undo", "prefix=b/", "--exact", &moment];
+        let plan = setup.run(&[&undo[..], &["--dry-run", "-w", "json"]].concat());
+        let plan: Value = serde_json::from_str(&plan).unwrap();
+        setup.put("b/2", "new").await;
+        let planned = format!("--planned-at={}", plan["plannedAt"]);
+        setup.refuses(&[&undo[..], &["--yes", &planned]].concat(), "b/2: a client has written");
+        let values: Vec<_> = setup.keys("b/").await.into_values().map(|(value, _)| value).collect();
+        assert_eq!(values, ["old", "new"]);
     })
     .await;
 }

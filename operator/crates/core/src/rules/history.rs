@@ -1,5 +1,7 @@
 //! Jobs that use the history: undos, and the daily test restore. They change no member, so they wait for no work on members.
 
+use std::time::Duration;
+
 use metastore_operator_api::{JobPhase, UndoStatus, UndoTask};
 
 use crate::action::{Action, TaskStep};
@@ -8,6 +10,9 @@ use crate::history::{is_current, is_trial_due};
 use crate::job::{JobReport, JobState};
 use crate::observation::TaskObservation;
 use crate::step::{Context, Step};
+
+/// How long an undo may wait for its start. Later, the cluster has other data than its owner had in mind.
+const START_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Does one step of an undo. The end of its Job wakes the operator.
 pub(crate) fn run_undo(context: &Context<'_>) -> Option<Step> {
@@ -29,16 +34,21 @@ fn undo_step(
         let is_news = is_pending || task.status.result != result;
         is_news.then_some((TaskStep::Note(result), "its Job exists"))
     };
+    let is_late = task.created.is_some_and(|time| context.is_older(time, START_TIMEOUT));
     match &task.job {
+        JobState::Missing if is_pending && is_late => {
+            fail("it could not start within an hour, and has written nothing".into())
+        }
         JobState::Missing if is_pending => {
             let has_quorum = matches!(context.class, Class::Healthy | Class::Degraded);
             let serves = has_quorum && context.seen.may_serve_clients(context.spec);
             serves.then_some((TaskStep::StartUndo, "its Job starts"))
         }
         // A second Job would bring back keys that a client has deleted since the first.
-        JobState::Missing => {
-            fail("its Job is gone, and may have written keys; make a new task".into())
-        }
+        JobState::Missing => fail(
+            "its Job is gone, and may have written keys; a dry run with `at` shows what is left"
+                .into(),
+        ),
         JobState::Running => note(None),
         JobState::Waiting(why) => note(Some(format!("waiting: {why}"))),
         JobState::Failed(message) => fail(message.clone()),

@@ -152,6 +152,14 @@ fn an_undo_waits_for_nothing_but_a_quorum() {
 }
 
 #[test]
+fn an_undo_that_has_waited_for_an_hour_does_not_start() {
+    let (spec, mut seen) = healthy(3);
+    seen.tasks = vec![TaskObservation { created: Some(earlier(3601)), ..undo() }];
+    let step = step_of(&spec, &seen);
+    assert!(matches!(step, Some(TaskStep::Finish { phase: JobPhase::Failed, .. })), "{step:?}");
+}
+
+#[test]
 fn an_undo_has_one_job_and_ends_with_it() {
     let step = |phase, job| {
         let (spec, mut seen) = healthy(3);

@@ -802,6 +802,7 @@ impl World {
             self.note(&format!("volume of {other} lost"));
         }
         self.task = Some(TaskObservation {
+            created: None,
             job: JobState::Missing,
             name: "recover".into(),
             uid: "1".into(),
@@ -836,6 +837,7 @@ impl World {
         self.restores += 1;
         let store = BackupStore::default();
         self.task = Some(TaskObservation {
+            created: None,
             job: JobState::Missing,
             name: "restore".into(),
             uid: "1".into(),
