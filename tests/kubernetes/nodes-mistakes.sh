@@ -75,6 +75,16 @@ step "a wrong option is undone" undone '{"spec":{"config":{"extraConfig":{"max-t
 step "too little memory is undone" undone '{"spec":{"resources":{"limits":{"memory":"32Mi"}}}}' '{"spec":{"resources":{"limits":{"memory":"1Gi"}}}}'
 step "a Pod that the quota refuses is undone" undone '{"spec":{"resources":{"limits":{"memory":"30Gi"}}}}' '{"spec":{"resources":{"limits":{"memory":"1Gi"}}}}'
 
+wrong_class() {
+    kubectl patch msc shop --type=merge -p '{"spec":{"storage":{"storageClassName":"nowhere"}}}'
+    classes() { kubectl get pvc -l metastore.io/cluster=shop -o jsonpath='{.items[*].spec.storageClassName}' | grep -c nowhere || true; }
+    eventually "a new member waits for its volume" is 1 classes
+    kubectl patch msc shop --type=merge -p '{"spec":{"storage":{"storageClassName":null}}}'
+    eventually "its claim is gone" is 0 classes
+    eventually "the operator has nothing to do" is False condition shop Progressing
+}
+step "a wrong storage class is taken back" wrong_class
+
 # A GitOps tool deletes what has the label of its application and no owner, and the members restart.
 pruned() {
     local kind

@@ -40,10 +40,12 @@ impl Applier<'_> {
             Start::Join(_) => (MemberPhase::Joining, None),
             Start::Run => (MemberPhase::Running, None),
         };
-        // The configuration first: nothing may start before it is known what it may do. A member that only
-        // runs keeps the volume that it has.
+        // The configuration first: nothing may start before it is known what it may do. A member keeps the
+        // claim that it has: most of its spec cannot change.
         apply(client, &config_map(self.cluster, name, &self.member_start(start)?)).await?;
-        if *start != Start::Run {
+        if *start != Start::Run
+            && !self.seen.observation.orphan_claims.iter().any(|other| other == name)
+        {
             apply(client, &claim(self.cluster, name)).await?;
         }
         let set = stateful_set(self.cluster, name, phase.as_str(), 1, restore)

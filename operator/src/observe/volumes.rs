@@ -33,6 +33,7 @@ pub(crate) fn claim(claim: &PersistentVolumeClaim) -> ClaimObservation {
             .and_then(|all| all.iter().find(|c| c.status == "True")?.message.clone())
             .filter(|message| !message.is_empty()),
         storage_class: claim.spec.as_ref().and_then(|spec| spec.storage_class_name.clone()),
+        has_default_class: claim.annotations().contains_key(names::DEFAULT_CLASS_ANNOTATION),
         requires_peer_tls: claim.annotations().contains_key(names::PEER_TLS_ANNOTATION),
         is_lost: phase == Some("Lost"),
         is_deleting: claim.metadata.deletion_timestamp.is_some(),

@@ -22,6 +22,8 @@ pub const PAUSED_ANNOTATION: &str = "metastore.io/paused";
 pub const RESTARTED_ANNOTATION: &str = "metastore.io/restarted-at";
 /// Annotation on a volume claim: its member has run with nothing but TLS between members. It outlives the identity.
 pub const PEER_TLS_ANNOTATION: &str = "metastore.io/requires-peer-tls";
+/// Annotation on a volume claim: the spec named no storage class, so Kubernetes has chosen the one that it has.
+pub const DEFAULT_CLASS_ANNOTATION: &str = "metastore.io/default-storage-class";
 /// Annotation on a schedule: a new value starts one backup now.
 pub const RUN_NOW_ANNOTATION: &str = "metastore.io/run-now";
 /// Annotation on a backup: `"true"` deletes the artifact, and then the object. Nothing else deletes an artifact.

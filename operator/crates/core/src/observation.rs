@@ -380,6 +380,8 @@ pub struct ClaimObservation {
     pub waiting_reason: Option<String>,
     /// Its storage class.
     pub storage_class: Option<String>,
+    /// Kubernetes has chosen that class, because the spec named none.
+    pub has_default_class: bool,
     /// Its member has run with nothing but TLS between members.
     pub requires_peer_tls: bool,
     /// Its volume is gone for good.

@@ -227,6 +227,16 @@ pub(crate) fn has_lost_volume(member: &MemberObservation) -> bool {
     member.claim.as_ref().is_none_or(|claim| claim.is_lost)
 }
 
+/// Whether its claim has no volume yet, and another storage class than the spec. A claim cannot change its class.
+pub(crate) fn waits_for_other_class(context: &Context<'_>, member: &MemberObservation) -> bool {
+    let claim = member.claim.as_ref();
+    let claim = claim.filter(|claim| claim.capacity_bytes == 0 && !claim.is_deleting);
+    claim.is_some_and(|claim| match &context.spec.storage.storage_class_name {
+        Some(wanted) => claim.storage_class.as_ref() != Some(wanted),
+        None => claim.storage_class.is_some() && !claim.has_default_class,
+    })
+}
+
 /// Entries that others have and this member has not applied. 0 also for one that does not respond.
 fn lag_entries(seen: &Observation, member: &MemberObservation) -> u64 {
     let newest = seen.answers().map(|answer| answer.raft_index).max();

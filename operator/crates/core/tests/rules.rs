@@ -1104,6 +1104,39 @@ fn members_whose_volumes_must_go_are_replaced_one_by_one() {
 }
 
 #[test]
+fn a_new_member_does_not_wait_for_a_storage_class_that_the_owner_has_taken_back() {
+    let (mut spec, mut seen) = healthy(3);
+    let identity = seen.identity.as_mut().unwrap();
+    (identity.replacing, identity.pending) = (Some("m2".into()), Some("m4".into()));
+    let mut is_given_up = |wanted: Option<&str>, has_default_class| {
+        let mut seen = seen.clone();
+        let learner = ListedMember { name: String::new(), is_learner: true, ..listed(4) };
+        seen.list.as_mut().unwrap().push(learner);
+        let storage_class = Some("old".into());
+        seen.members.push(MemberObservation {
+            phase: MemberPhase::Joining,
+            probe: Probe::NotAsked,
+            claim: Some(ClaimObservation {
+                requested_bytes: 10 << 30,
+                storage_class,
+                has_default_class,
+                ..ClaimObservation::default()
+            }),
+            ..member(4)
+        });
+        spec.storage.storage_class_name = wanted.map(ToOwned::to_owned);
+        matches!(decide(&spec, &seen, now()).action, Action::RemoveMember { id: 4, .. })
+    };
+    assert!(is_given_up(None, false) && is_given_up(Some("new"), false));
+    assert!(!is_given_up(Some("old"), false) && !is_given_up(None, true));
+
+    // It was removed while its StatefulSet was gone.
+    seen.orphan_claims = vec!["m4".into()];
+    let forget = Action::UpdateIdentity(IdentityChange::Pending(None));
+    assert_eq!(decide(&spec, &seen, now()).action, forget);
+}
+
+#[test]
 fn a_slow_member_stays_while_the_fault_may_be_another() {
     let waits = |spec: &ClusterSpec, seen: &Observation, why: &str| {
         let decision = decide(spec, seen, now());

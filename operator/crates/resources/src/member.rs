@@ -367,6 +367,9 @@ pub fn claim(cluster: &Cluster<'_>, member: &str) -> Value {
     if cluster.spec.tls.peer.mode == TlsMode::Required {
         metadata["annotations"][names::PEER_TLS_ANNOTATION] = json!("true");
     }
+    if storage.storage_class_name.is_none() {
+        metadata["annotations"][names::DEFAULT_CLASS_ANNOTATION] = json!("true");
+    }
     let mut claim = json!({
         "apiVersion": "v1",
         "kind": "PersistentVolumeClaim",

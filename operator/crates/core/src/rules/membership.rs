@@ -12,8 +12,8 @@ use crate::observation::{ListedMember, MemberObservation, MemberPhase, Observati
 use crate::questions::{
     deletes_claims, growth_reason, hand_over, has_lost_volume, is_being_replaced, is_catching_up,
     is_losing_volume, is_on_lost_node, is_stuck, join_list, leader_last, listed_as, may_remove,
-    may_replace_now, peer_url, since_in_state, voters, wanted_voters, why_failed, why_slow,
-    with_cause,
+    may_replace_now, peer_url, since_in_state, voters, waits_for_other_class, wanted_voters,
+    why_failed, why_slow, with_cause,
 };
 use crate::schedule::window_is_open;
 use crate::step::{Context, Part, Step};
@@ -49,6 +49,10 @@ pub(crate) fn start_new_member(context: &Context<'_>) -> Option<Step> {
     let step = match (listed_as(seen, name), seen.member(name)) {
         // The servers refuse a new member while one is down: that one comes back or is replaced first.
         (None, None) if is_wanted && context.class != Class::Healthy => return None,
+        // That claim may have another storage class, or the data of a member that was removed.
+        (None, None) if seen.orphan_claims.contains(name) => {
+            forget("the new member has a volume claim of an earlier try")
+        }
         (None, None) if is_wanted => {
             let action =
                 Action::AddLearner { name: name.clone(), peer_url: peer_url(context, name) };
@@ -92,6 +96,8 @@ fn await_first_start(
     let remove = |why| Step::act(Action::remove_member(listed.id, name), why);
     Some(if members.len() > wanted_voters(context) {
         remove("the new member is no longer needed")
+    } else if waits_for_other_class(context, member) {
+        remove("the new member waits for a volume of a storage class that the spec no longer names")
     } else if member.phase == MemberPhase::Joining && member.join_list != members {
         Step::act(
             Action::set_start(name, Start::Join(members), None),

@@ -6,7 +6,7 @@ use metastore_operator_api::{JobPhase, names};
 use crate::action::{Action, IdentityChange, Start};
 use crate::classify::listed_of;
 use crate::observation::{MemberObservation, MemberPhase, Observation, TaskObservation};
-use crate::questions::with_cause;
+use crate::questions::{waits_for_other_class, with_cause};
 use crate::rules::rollout::restart_failed_member;
 use crate::step::{Context, Part, Step};
 
@@ -184,15 +184,6 @@ fn start_seed(context: &Context<'_>, seed: &MemberObservation) -> Step {
         let why = with_cause(context, "the first member does not serve yet", seed);
         Step::hold(Part::Cluster, why)
     }
-}
-
-/// Whether its claim has no volume yet, and another storage class than the spec.
-fn waits_for_other_class(context: &Context<'_>, seed: &MemberObservation) -> bool {
-    let wanted = context.spec.storage.storage_class_name.as_ref();
-    let claim = seed.claim.as_ref();
-    let claim = claim.filter(|claim| claim.capacity_bytes == 0 && !claim.is_deleting);
-    let class = claim.and_then(|claim| claim.storage_class.as_ref());
-    wanted.is_some() && class.is_some() && class != wanted
 }
 
 /// The hash of a template without the mark that its Pod restores a backup first.
