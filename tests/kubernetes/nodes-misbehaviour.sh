@@ -122,7 +122,8 @@ misbehave() {
 }
 end=$((SECONDS + MINUTES * 60))
 while [ $SECONDS -lt $end ]; do
-    event=$(one_of $RANDOM "${events[@]}")
+    # Not in a subshell: that has a seed of its own.
+    event=${events[RANDOM % ${#events[@]}]}
     during busy-clients "${event//_/ }" misbehave "$event" $RANDOM $((RANDOM % 100))
 done
 
