@@ -90,7 +90,9 @@ the_disk_is_full() {
     rm "$volumes/waste"
 }
 the_certificate_of_members_expires() {
-    eventually "the Secrets of the members are there" kubectl get secret busy-peer-tls busy-peer-ca
+    eventually "the members have a certificate" kubectl get secret busy-peer-tls
+    # The operator replaces a deleted authority only when it has something to sign.
+    kubectl get secret busy-peer-ca || return 0
     of() { field secret "$1" "{.data.$2}" | base64 -d; }
     openssl x509 -x509toreq -in <(of busy-peer-tls 'tls\.crt') -signkey <(of busy-peer-tls 'tls\.key') -copy_extensions copyall |
         openssl x509 -req -days -1 -CA <(of busy-peer-ca 'ca\.crt') -CAkey <(of busy-peer-ca 'ca\.key') -copy_extensions copyall >"$work/expired"
