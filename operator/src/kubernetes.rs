@@ -271,3 +271,16 @@ pub(crate) fn children_of(cluster: &str) -> String {
 pub(crate) fn children() -> watcher::Config {
     watcher::Config::default().labels(&format!("{}={}", names::MANAGED_BY_LABEL, names::MANAGED_BY))
 }
+
+/// Returns an error with its causes, for a status or an event. One of Kubernetes is shown as by [`error_text`].
+pub(crate) fn failure_text(error: &anyhow::Error) -> String {
+    let mut parts = Vec::new();
+    for cause in error.chain() {
+        if let Some(error @ kube::Error::Api(_)) = cause.downcast_ref() {
+            parts.push(error_text(error));
+            break;
+        }
+        parts.push(cause.to_string());
+    }
+    parts.join(": ")
+}

@@ -17,7 +17,7 @@ use metastore_operator_resources::Cluster;
 use crate::apply::Applier;
 use crate::assignment;
 use crate::context::{Context, PassError};
-use crate::kubernetes::{uid_of, write_status};
+use crate::kubernetes::{failure_text, uid_of, write_status};
 use crate::observe::{Children, Seen, observe};
 use crate::users;
 
@@ -229,7 +229,7 @@ fn status_after(
     };
     // A learner that has not caught up is no failure of ours.
     if !matches!(decision.action, Action::Promote { .. }) {
-        let message = format!("{}: {error:#}", decision.why);
+        let message = format!("{}: {}", decision.why, failure_text(error));
         explain_progress(&mut status, reasons::STEP_FAILED, message);
     }
     let generation = status.observed_generation.unwrap_or(0);
@@ -268,7 +268,7 @@ fn status_of_failed_look(
     now: Timestamp,
 ) -> ClusterStatus {
     let mut status = previous.clone();
-    explain_progress(&mut status, reasons::LOOK_FAILED, format!("{error:#}"));
+    explain_progress(&mut status, reasons::LOOK_FAILED, failure_text(error));
     if let Some(message) = refusal_of(error) {
         let generation = status.observed_generation.unwrap_or(0);
         let refusal = refused(message, generation, &previous.conditions, now);
@@ -316,7 +316,7 @@ async fn report(
     }
     let (kind, note) = match error {
         None => (EventType::Normal, decision.why.clone()),
-        Some(error) => (EventType::Warning, format!("{}: {error:#}", decision.why)),
+        Some(error) => (EventType::Warning, format!("{}: {}", decision.why, failure_text(error))),
     };
     let event = Event {
         type_: kind,

@@ -24,7 +24,7 @@ use serde_json::json;
 use crate::apply::{Applier, PASSWORD_LENGTH};
 use crate::certificates::secret_object;
 use crate::context::{Context, PassError, after_error};
-use crate::kubernetes::{scoped, text_in, write_status};
+use crate::kubernetes::{failure_text, scoped, text_in, write_status};
 use crate::member_client::{CallError, MemberClient};
 use crate::random::random_text;
 
@@ -234,7 +234,7 @@ async fn report(
         }
         Err(error) => match error.downcast_ref::<Refusal>() {
             Some(refusal) => (Some(false), refusal.reason, refusal.message.clone()),
-            None => (None, reasons::STEP_FAILED, format!("{error:#}")),
+            None => (None, reasons::STEP_FAILED, failure_text(error)),
         },
     };
     let generation = user.metadata.generation.unwrap_or(0);
