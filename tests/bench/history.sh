@@ -109,7 +109,7 @@ restore() {
     metastoreutl snapshot restore "$work/moment.db" --data-dir "$work/data-1" --name 1 \
         --initial-cluster 1=http://127.0.0.1:23901 --initial-advertise-peer-urls http://127.0.0.1:23901 2>>"$work/restore.log"
     start_members 1
-    echo "a member serves $(metastorectl get --prefix bench/ --count-only -w json | jq .count) Pods after $((SECONDS - start)) s"
+    echo "a member serves $(metastorectl get --prefix bench/ --limit 1 -w json | jq .count) Pods after $((SECONDS - start)) s"
     clean
 }
 
