@@ -1137,6 +1137,13 @@ fn a_new_member_does_not_wait_for_a_storage_class_that_the_owner_has_taken_back(
 }
 
 #[test]
+fn lost_passwords_are_set_anew_although_a_certificate_gets_the_list() {
+    let (spec, mut seen) = healthy(3);
+    seen.login = Login::Refused;
+    assert!(matches!(decide(&spec, &seen, now()).action, Action::ResetRootPassword { .. }));
+}
+
+#[test]
 fn a_slow_member_stays_while_the_fault_may_be_another() {
     let waits = |spec: &ClusterSpec, seen: &Observation, why: &str| {
         let decision = decide(spec, seen, now());

@@ -79,8 +79,9 @@ pub(crate) fn reset_root_password(context: &Context<'_>) -> Option<Step> {
         let began_at = began_at.max(member.templated_at);
         began_at.is_some_and(|at| !context.is_older(at, HEALTHY_AFTER))
     };
-    let is_refused = seen.login == Login::Refused || told.is_some_and(is_starting);
-    if !is_refused || seen.list.is_some() {
+    // The operator's certificate may still get it the list. A followed cluster has its own passwords.
+    let is_refused = seen.login == Login::Refused && (seen.list.is_none() || !seen.follows());
+    if !(is_refused || seen.list.is_none() && told.is_some_and(is_starting)) {
         return None;
     }
     let step = if let Some(told) = told {
