@@ -19,5 +19,6 @@ spec:
       operatorCA: {}
   auth:
     enabled: true
+  # The volumes are deleted with this object. Leave this out for data that matters.
   deletion:
     policy: Delete
