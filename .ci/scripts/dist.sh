@@ -73,7 +73,7 @@ cp LICENSE CHANGELOG.md examples/metastore.yml "$tree/share/doc/metastore/"
 
 # The crates in the programs: name, version and licence.
 crates=$(cargo tree --locked --edges normal,no-proc-macro --prefix none --format '{p}|{l}' "${packages[@]}" |
-    sed -e '/(\//d' -e 's/ (\*)$//' | sort --unique)
+    sed -e '/^$/d' -e '/(\//d' -e 's/ (\*)$//' | sort --unique)
 # Most licences ask that their text comes with the programs.
 while IFS='|' read -r crate _; do
     echo "==== ${crate/ v/ }"
