@@ -73,7 +73,8 @@ pub async fn serve(
             return call::failure(status);
         }
     };
-    let outputs = call.keyspace().state.hub.open_stream();
+    let hub = &call.keyspace().state.hub;
+    let outputs = if is_patient { hub.open_patient_stream() } else { hub.open_stream() };
     let early_progress = call.services.early_progress();
     let watched = early_progress
         .zip(remote)

@@ -76,6 +76,7 @@ pub(crate) struct Watcher {
     quiet: bool,
     /// First revision at which progress is meaningful for this watcher.
     progress_from: i64,
+    is_patient: bool,
 }
 
 /// A synced watcher, as delivery needs it.
@@ -112,6 +113,7 @@ struct StreamState {
     /// Watchers that wait for the queue to drain; may name some that are gone.
     paused: Vec<SlabKey>,
     progress_interval: Duration,
+    is_patient: bool,
 }
 
 pub(crate) struct Core {
@@ -178,7 +180,7 @@ impl Core {
 
     // Streams and requests.
 
-    pub(crate) fn open_stream(&mut self) -> (StreamId, Arc<StreamQueue>) {
+    pub(crate) fn open_stream(&mut self, is_patient: bool) -> (StreamId, Arc<StreamQueue>) {
         let id = self.next_stream;
         self.next_stream += 1;
         let queue = Arc::new(StreamQueue::new(self.options.stream_queue_bytes_max));
@@ -196,6 +198,7 @@ impl Core {
                 next_watch_id: 0,
                 paused: Vec::new(),
                 progress_interval,
+                is_patient,
             },
         );
         (id, queue)
@@ -250,7 +253,8 @@ impl Core {
         let Some(watch_id) = stream.assign_watch_id(request.watch_id) else {
             return self.reject(stream_id, request, REASON_DUPLICATE_WATCH_ID.into());
         };
-        let (published, first) = self.inbox.add_watcher();
+        let is_patient = stream.is_patient;
+        let (published, first) = self.inbox.add_watcher(is_patient);
         if first {
             self.processed = published;
             self.ring.restart(published + 1);
@@ -276,6 +280,7 @@ impl Core {
             progress_notify: request.progress_notify,
             quiet: true,
             progress_from: if start == 0 { visible } else { start },
+            is_patient,
         });
         if let Some(stream) = self.streams.get_mut(&stream_id) {
             stream.watchers.insert(watch_id, watcher);
@@ -709,7 +714,7 @@ impl Core {
             }
         }
         self.leave_group(watcher.group);
-        self.inbox.remove_watcher();
+        self.inbox.remove_watcher(watcher.is_patient);
     }
 
     // Numbers.

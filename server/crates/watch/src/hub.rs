@@ -45,6 +45,7 @@ pub struct HubStatistics {
 #[derive(Clone)]
 pub struct Hub {
     shared: Arc<Shared>,
+    patient_pause: Duration,
 }
 
 impl Hub {
@@ -55,6 +56,7 @@ impl Hub {
         let history: Arc<dyn History> = Arc::new(history);
         let inbox = Arc::new(Inbox::new(history.revision(), options.inbox_bytes_max));
         Self {
+            patient_pause: options.patient_pause,
             shared: Arc::new(Shared {
                 core: Mutex::new(Core::new(history, options, Arc::clone(&inbox))),
                 inbox,
@@ -76,7 +78,7 @@ impl Hub {
     /// # Errors
     /// When the engine failed; the member has to stop. The hub is closed then.
     pub fn run(&self) -> Result<(), EngineError> {
-        while self.shared.inbox.wait() {
+        while self.shared.inbox.wait(self.patient_pause) {
             self.dispatch_step().inspect_err(|_| self.close())?;
         }
         Ok(())
@@ -159,7 +161,16 @@ impl Hub {
 
     /// A new stream without watchers.
     pub fn open_stream(&self) -> Stream {
-        let (id, queue) = self.shared.with_core(Core::open_stream);
+        self.open(false)
+    }
+
+    /// A new stream whose events may come late by [`HubOptions::patient_pause`].
+    pub fn open_patient_stream(&self) -> Stream {
+        self.open(true)
+    }
+
+    fn open(&self, is_patient: bool) -> Stream {
+        let (id, queue) = self.shared.with_core(|core| core.open_stream(is_patient));
         Stream::new(Arc::clone(&self.shared), id, queue)
     }
 

@@ -1,10 +1,14 @@
 //! Where the apply thread leaves its changes for the hub.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 
 use crate::event::{RevisionEvents, memory_bytes};
+
+/// Changes of this size end the pause for patient watchers, so that they fit into the queues of their streams.
+const GATHERED_BYTES_MAX: usize = 256 << 10;
 
 /// Changes that wait for the hub. Never blocks the apply thread for longer than a few pushes.
 #[derive(Debug)]
@@ -21,6 +25,8 @@ struct InboxState {
     bytes: usize,
     /// Without watchers nothing is kept.
     watchers: usize,
+    /// Those of them that are patient.
+    patient_watchers: usize,
     /// First revision that was dropped because the bound was reached. Nothing is kept until the
     /// hub has noticed, so that `pending` has no gaps.
     lost_from: Option<i64>,
@@ -47,6 +53,7 @@ impl Inbox {
                 pending: VecDeque::new(),
                 bytes: 0,
                 watchers: 0,
+                patient_watchers: 0,
                 lost_from: None,
                 closed: false,
                 hub_sleeps: false,
@@ -78,7 +85,7 @@ impl Inbox {
             state.bytes += bytes;
             state.pending.push_back((events, bytes));
         }
-        if std::mem::take(&mut state.hub_sleeps) {
+        if std::mem::take(&mut state.hub_sleeps) || state.bytes >= GATHERED_BYTES_MAX {
             drop(state);
             self.wake.notify_one();
         }
@@ -124,9 +131,13 @@ impl Inbox {
 
     /// A watcher more. Returns the published revision, and whether this is the first watcher: then
     /// nothing before was kept and the hub has to begin there.
-    pub(crate) fn add_watcher(&self) -> (i64, bool) {
+    pub(crate) fn add_watcher(&self, is_patient: bool) -> (i64, bool) {
         let mut state = self.state.lock();
+        if state.all_are_patient() && !is_patient {
+            self.wake.notify_one();
+        }
         state.watchers += 1;
+        state.patient_watchers += usize::from(is_patient);
         let first = state.watchers == 1;
         if first {
             state.clear();
@@ -134,8 +145,14 @@ impl Inbox {
         (state.published, first)
     }
 
-    pub(crate) fn remove_watcher(&self) {
-        self.state.lock().watchers -= 1;
+    pub(crate) fn remove_watcher(&self, is_patient: bool) {
+        let mut state = self.state.lock();
+        state.watchers -= 1;
+        state.patient_watchers -= usize::from(is_patient);
+        if state.watchers == 0 && is_patient {
+            // The next watcher must not find the hub in its pause.
+            self.wake.notify_one();
+        }
     }
 
     /// Forgets what is pending and starts again at `published`.
@@ -150,10 +167,14 @@ impl Inbox {
         self.wake.notify_all();
     }
 
-    /// Sleeps until there is something to take; false when closed.
-    pub(crate) fn wait(&self) -> bool {
+    /// Sleeps until there is something to take; false when closed. While all watchers are patient, changes first gather
+    /// for `patient_pause`, and wake no thread.
+    pub(crate) fn wait(&self, patient_pause: Duration) -> bool {
         let mut state = self.state.lock();
-        while !state.closed && state.pending.is_empty() && state.lost_from.is_none() {
+        if state.all_are_patient() && state.is_idle() {
+            self.wake.wait_for(&mut state, patient_pause);
+        }
+        while state.is_idle() {
             state.hub_sleeps = true;
             self.wake.wait(&mut state);
         }
@@ -168,6 +189,14 @@ impl Inbox {
 }
 
 impl InboxState {
+    fn all_are_patient(&self) -> bool {
+        self.watchers > 0 && self.patient_watchers == self.watchers
+    }
+
+    fn is_idle(&self) -> bool {
+        !self.closed && self.pending.is_empty() && self.lost_from.is_none()
+    }
+
     fn clear(&mut self) {
         self.pending.clear();
         self.bytes = 0;

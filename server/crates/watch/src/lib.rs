@@ -1,7 +1,7 @@
 //! The watch hub: finds the watchers of every event and keeps slow ones from costing memory.
 //!
 //! Owns which watcher gets which event, in which response, and when it gets a progress notice.
-//! Decides no permissions, adds no member ids (`api` does both), and has no runtime and no clock.
+//! Decides no permissions, adds no member ids (`api` does both), and has no runtime.
 //! Never keeps a whole history for a client that does not read: such a watcher is a revision
 //! number, and reads the store again when its client is back.
 //!

@@ -25,6 +25,9 @@ pub struct HubOptions {
     /// Time between two progress notifications of a quiet watcher (up to a tenth more). Default
     /// 10 min, at least 100 ms.
     pub progress_interval: Duration,
+    /// Time for which changes gather while all watchers are patient. To wake threads for each change would cost a
+    /// tenth of a put. Default 100 ms.
+    pub patient_pause: Duration,
 }
 
 impl Default for HubOptions {
@@ -37,6 +40,7 @@ impl Default for HubOptions {
             inbox_bytes_max: 64 << 20,
             fragment_bytes: 2 << 20,
             progress_interval: Duration::from_secs(600),
+            patient_pause: Duration::from_millis(100),
         }
     }
 }

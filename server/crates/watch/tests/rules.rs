@@ -741,3 +741,36 @@ fn the_threads_deliver_without_help() {
         thread.join().unwrap().unwrap();
     }
 }
+
+#[test]
+fn changes_gather_only_while_all_watchers_are_patient() {
+    let patience = Duration::from_secs(30);
+    let mut store =
+        Fixture::with(HubOptions { patient_pause: 100 * patience, ..HubOptions::default() });
+    let mut patient = Client { stream: store.hub.open_patient_stream() };
+    patient.create(&watch("k"));
+    let hub = store.hub.clone();
+    let thread = std::thread::spawn(move || hub.run());
+    // The hub may take changes that it finds when it starts, and then pauses.
+    let paused = (0..100).any(|_| {
+        store.put("k", "gathers");
+        std::thread::sleep(Duration::from_millis(20));
+        patient.all().is_empty()
+    });
+    assert!(paused);
+    store.put("k", &"many bytes end the pause ".repeat(20_000));
+    while patient.wait_next(patience).header.unwrap().revision < store.revision() {}
+
+    store.put("k", "waits for an impatient watcher");
+    let mut impatient = store.client();
+    impatient.create(&watch("k"));
+    assert_eq!(patient.wait_next(patience).events.len(), 1);
+    for _ in 0..3 {
+        let revision = store.put("k", "at once");
+        assert_eq!(impatient.wait_next(patience).header.unwrap().revision, revision);
+    }
+    drop(impatient);
+    store.put("k", "then the hub pauses again, which does not delay its end");
+    store.hub.close();
+    thread.join().unwrap().unwrap();
+}

@@ -164,6 +164,7 @@ impl Simulation {
             inbox_bytes_max: random.pick(&[500, 5_000, 1 << 20]),
             fragment_bytes: random.pick(&[200, 1_000, 1 << 20]),
             progress_interval: Duration::from_secs(1),
+            ..HubOptions::default()
         };
         let stalled_client = random.chance(50).then_some(0);
         let interruptions = Interruptions::default();
