@@ -1,12 +1,13 @@
 #!/usr/bin/env bash
-# What a keeper of the history costs the members, and how long the restore of a moment takes. Do nothing else on the machine meanwhile.
+# What a keeper of the history costs, and what it saves. Do nothing else on the machine meanwhile.
 #
-#   tests/bench/history.sh            both, in about ten minutes
-#   tests/bench/history.sh puts       the members' CPU time for a put, with and without a keeper in turn
-#   tests/bench/history.sh restore    1 GB of Pods, and as many changes after their snapshot
+#   tests/bench/history.sh            all, in about twenty minutes
+#   tests/bench/history.sh puts       the members' CPU time for a put
+#   tests/bench/history.sh outage     the latency of puts while S3 is away for ten minutes; then the loss of all members
+#   tests/bench/history.sh restore    the time to restore 1 GB of Pods, and as many changes after their snapshot
 #
 #   PROGRAMS   folder with metastore, metastorectl, metastoreutl, metastore-history and load [default: built from this tree]
-#   ROUNDS     alternations of each load [default: 9]
+#   ROUNDS     repetitions of each load of `puts` [default: 6]
 set -euo pipefail
 
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
@@ -16,6 +17,7 @@ if [ -z "${PROGRAMS:-}" ]; then
 fi
 PATH=${PROGRAMS:-${CARGO_TARGET_DIR:-$PWD/target}/release}:$PATH
 work=${METASTORE_BENCH_DATA:-${XDG_CACHE_HOME:-$HOME/.cache}/metastore/bench-data}/history
+bucket=$work/kept
 export ETCDCTL_ENDPOINTS=127.0.0.1:23891
 
 stop() { [ $# = 0 ] || { kill "$@" && wait "$@"; } || true; }
@@ -49,44 +51,93 @@ start_members() {
 
 revision() { metastorectl get any -w json | jq .header.revision; }
 is_kept() {
-    metastore-history status --from="$work/kept" -w json | jq -e --argjson revision "$(revision)" '.timelines[-1] | .snapshots > 0 and .revision == $revision'
+    metastore-history status --from="$bucket" -w json | jq -e --argjson revision "$(revision)" '.timelines[-1] | .snapshots > 0 and .revision == $revision'
 }
+# start_keeper OPTION…
 start_keeper() {
-    metastore-history keep --to="$work/kept" --spool-dir="$work/spool" --interval=1s 2>>"$work/keeper.log" &
+    metastore-history keep --to="$bucket" --spool-dir="$work/spool" "$@" 2>>"$work/keeper.log" &
     keeper=$!
     eventually is_kept
 }
 
-# cost MEMBERS OTHER-WATCH LOAD-OPTION…: prints a row with the medians. The other watch is one as an API server has.
-cost() {
-    local count=$1 other=$2
-    shift 2
-    start_members "$count"
-    ETCDCTL_ENDPOINTS=$(metastorectl member list -w json | jq -r '[.members[].clientURLs[0]] | join(",")') metastorectl \
+# Starts three members with 100,000 keys. The first one leads.
+start_cluster() {
+    start_members 3
+    ETCDCTL_ENDPOINTS=127.0.0.1:23891,127.0.0.1:23892,127.0.0.1:23893 metastorectl \
         move-leader "$(metastorectl member list | awk -F', ' '$3 == 1 { print $1 }')" >/dev/null
     load fill --endpoints "$ETCDCTL_ENDPOINTS" --batch 100 >/dev/null
-    if [ "$other" = yes ]; then metastorectl watch --prefix bench/ --prev-kv -w protobuf >/dev/null & fi
-    put() { load put --endpoints "$ETCDCTL_ENDPOINTS" --seconds 3 --server-pids "$(IFS=, && echo "${members[*]}")" "$@"; }
-    for _ in $(seq "${ROUNDS:-9}"); do
-        put "$@"
-        start_keeper
-        put "$@"
+}
+put() { load put --endpoints "$ETCDCTL_ENDPOINTS" --warm-up 0 "$@"; }
+# Prints the CPU time of each member so far.
+ticks() { for member in "${members[@]}"; do awk '{ print $14 + $15 }' "/proc/$member/stat"; done | jq --slurp --compact-output .; }
+
+# cost OTHER-WATCHES LOAD-OPTION…: prints a row. The other watches are as those of API servers, one at each member.
+# The keeper watches one follower, and its cost is what that one needs more than the other at the same time. Loads with and
+# without a keeper in turn differ by more than that.
+cost() {
+    local other=$1 number round watched before
+    shift
+    start_cluster
+    [ "$other" = no ] || for number in 1 2 3; do
+        ETCDCTL_ENDPOINTS=127.0.0.1:2389$number metastorectl watch --prefix bench/ --prev-kv -w protobuf >/dev/null &
+    done
+    for round in $(seq "${ROUNDS:-6}"); do
+        watched=$((1 + round % 2))
+        ETCDCTL_ENDPOINTS=127.0.0.1:2389$((watched + 1)) start_keeper --interval=1s
+        before=$(ticks)
+        put --seconds 10 "$@" >/dev/null
+        echo "[$before, $(ticks)]" | jq --argjson watched "$watched" 'transpose | map(.[1] - .[0]) |
+            (.[$watched] - .[3 - $watched]) as $more | $more / (add - $more) * 1000 | round / 10'
         eventually is_kept
         stop "$keeper"
-    done >"$work/loads"
-    jq --slurp --raw-output --arg row "$count | $other | $*" 'def median: sort[length / 2 | floor] * 100 | round / 100;
-        [range(0; length; 2) as $at | [.[$at, $at + 1].server_cpu_us]] |
-        "| \($row) | \(map(.[0]) | median) | \(map(.[1]) | median) | \(map(.[1] / .[0]) | median) |"' "$work/loads"
+    done >"$work/costs"
+    jq --slurp --raw-output --arg row "$other | $*" '"| \($row) | \(add / length * 10 | round / 10) | \(min) to \(max) |"' "$work/costs"
     clean
 }
 
 puts() {
-    echo "| Members | Another watch | Load | CPU µs without a keeper | with one | ratio |"
-    echo "|--:|---|---|--:|--:|--:|"
+    echo "| Other watches | Load | More CPU time of three members, % | Range |"
+    echo "|---|---|--:|--:|"
     for other in yes no; do
-        cost 3 "$other" --rate 500
-        cost 3 "$other" --clients 256
+        cost "$other" --rate 500
+        cost "$other" --clients 256
     done
+}
+
+outage() {
+    local bucket=s3://bucket/history versitygw store minute lost kept
+    export AWS_ACCESS_KEY_ID=access AWS_SECRET_ACCESS_KEY=secret-secret AWS_REGION=us-east-1 AWS_ENDPOINT=http://127.0.0.1:23890
+    versitygw=$(tests/kubernetes/install-stores.sh versitygw | tail -n 1)/versitygw
+    start_store() {
+        mkdir -p "$work/s3/bucket"
+        "$versitygw" --quiet --access=access --secret=secret-secret --port=127.0.0.1:23890 posix "$work/s3" >>"$work/s3.log" 2>&1 &
+        store=$!
+    }
+    # minutes COUNT TEXT: the cluster forgets its history after each one.
+    minutes() {
+        for minute in $(seq "$1"); do
+            put --rate 500 --seconds 60 | jq --raw-output --arg text "$2, minute $minute" '"\($text): p99 \(.p99_us) µs, \(.errors) errors"'
+            metastorectl compaction $(($(revision) - 1000)) >/dev/null
+        done
+    }
+    start_cluster
+    start_store
+    ETCDCTL_ENDPOINTS=127.0.0.1:23892 start_keeper
+    minutes 2 "with S3"
+    stop "$store"
+    minutes 10 "without S3"
+    start_store
+    eventually is_kept
+    metastore-history status --from="$bucket" --verify
+
+    put --rate 500 --seconds 60 >/dev/null 2>&1 &
+    sleep $((10 + RANDOM % 5))
+    lost=$(revision)
+    kill -KILL "$keeper" "${members[@]}"
+    kept=$(metastore-history status --from="$bucket" -w json | jq '.timelines[-1].revision')
+    metastore-history export --from="$bucket" --scratch-dir="$work" "$work/moment.db"
+    echo "all members and the keeper were killed: the last $(((lost - kept) * 2)) ms of puts are missing"
+    clean
 }
 
 restore() {
@@ -94,7 +145,7 @@ restore() {
     start_members 1
     pods() { load fill --endpoints "$ETCDCTL_ENDPOINTS" --batch 10 --objects protobuf --keys 500000 >/dev/null; }
     pods
-    start_keeper
+    start_keeper --interval=1s
     pods
     moment=$(revision)
     metastorectl del --prefix bench/000000000000000000 >/dev/null
@@ -114,4 +165,4 @@ restore() {
 }
 
 clean
-for part in ${1:-puts restore}; do "$part"; done
+for part in ${1:-puts outage restore}; do "$part"; done
