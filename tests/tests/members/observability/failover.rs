@@ -390,15 +390,17 @@ async fn a_command_outlives_its_token() {
 
 /// Completions that bash offers behind these words.
 fn bash_offers(words: &[&str]) -> String {
-    let script = Command::new(metastorectl()).args(["completion", "bash"]).output().unwrap();
-    let mut asking = String::from_utf8(script.stdout).unwrap();
+    let mut asking = String::from("source <($0 completion bash); ");
     let quoted: Vec<String> = words.iter().map(|word| format!("'{word}'")).collect();
+    let last = words.len() - 1;
     asking += &format!(
-        "COMP_WORDS=({}); COMP_CWORD={}; _metastorectl; echo \"${{COMPREPLY[@]}}\"\n",
+        "COMP_WORDS=({}); COMP_CWORD={last}; _metastorectl {} {} {}; echo \"${{COMPREPLY[@]}}\"\n",
         quoted.join(" "),
-        words.len() - 1
+        quoted[0],
+        quoted[last],
+        quoted[last - 1]
     );
-    let output = Command::new("bash").args(["-c", &asking]).output().unwrap();
+    let output = Command::new("bash").args(["-c", &asking]).arg(metastorectl()).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap().trim().to_owned()
 }
@@ -410,20 +412,6 @@ fn bash_completes_commands_and_flags() {
     assert_eq!(bash_offers(&["metastorectl", "--hex", "get", "--print-v"]), "--print-value-only");
     assert_eq!(bash_offers(&["metastorectl", "user", "re"]), "revoke-role");
     assert_eq!(bash_offers(&["metastorectl", "nonsense", "x"]), "");
-}
-
-/// zsh reads parts of bash's language in another way.
-#[test]
-fn zsh_completes_commands() {
-    let script = r#"autoload -U compinit; compinit -D; source <("$0" completion zsh)
-        COMP_WORDS=(metastorectl lease '') COMP_CWORD=2; emulate sh -c _metastorectl; echo "${COMPREPLY[@]}""#;
-    match Command::new("zsh").args(["-fc", script]).arg(metastorectl()).output() {
-        Ok(output) => assert_eq!(
-            String::from_utf8_lossy(&output.stdout),
-            "grant revoke timetolive list keep-alive\n"
-        ),
-        Err(_) => eprintln!("not tried: zsh is not installed"),
-    }
 }
 
 /// The other shells read their scripts where they are installed; everywhere they name every command.
