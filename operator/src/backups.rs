@@ -13,8 +13,8 @@ use kube::runtime::{Controller, watcher};
 use kube::{Client, ResourceExt};
 use metastore_operator_api::conditions::{self, reasons};
 use metastore_operator_api::{
-    JobPhase, MemberRole, MemberState, MetaStoreBackup, MetaStoreBackupSchedule, MetaStoreCluster,
-    MetaStoreTask, RestoreSource, TaskStatus, names,
+    ClusterSpec, JobPhase, MemberRole, MemberState, MetaStoreBackup, MetaStoreBackupSchedule,
+    MetaStoreCluster, MetaStoreTask, RestoreSource, TaskStatus, names,
 };
 use metastore_operator_core::retention::KeptBackup;
 use metastore_operator_core::{
@@ -159,7 +159,7 @@ pub async fn backup_pass(backup: &MetaStoreBackup, context: &Context) -> anyhow:
     let is_expired = backup.annotations().get(names::EXPIRED_ANNOTATION);
     let is_expired = is_expired.is_some_and(|value| value == "true");
     let awaited = awaited_job(&status, is_expired);
-    let mut cluster = match awaited {
+    let cluster = match awaited {
         Some(_) => clusters.get_opt(&backup.spec.cluster_ref.name).await?,
         None => None,
     };
@@ -171,15 +171,17 @@ pub async fn backup_pass(backup: &MetaStoreBackup, context: &Context) -> anyhow:
         }
         None => JobState::Missing,
     };
-    if let (Some(object), JobState::Missing) = (&mut cluster, &job) {
-        // Its owner may have written one with which neither members nor Jobs can run.
-        let (followed, _) = look(context, object, Timestamp::now()).await?;
-        object.spec = followed.spec;
-    }
+    let spec = match (&cluster, &job) {
+        // The owner may have written a spec with which neither members nor Jobs can run.
+        (Some(object), JobState::Missing) => {
+            Some(look(context, object, Timestamp::now()).await?.0.spec)
+        }
+        (cluster, _) => cluster.as_ref().map(|object| object.spec.clone()),
+    };
     let seen = BackupObservation {
         generation: backup.metadata.generation.unwrap_or(0),
         is_expired,
-        source: source(&backup.spec.cluster_ref.name, cluster.as_ref()),
+        source: source(&backup.spec.cluster_ref.name, cluster.as_ref().zip(spec.as_ref())),
         job,
         status,
         name,
@@ -197,11 +199,11 @@ pub async fn backup_pass(backup: &MetaStoreBackup, context: &Context) -> anyhow:
         }
         BackupAction::Start { purpose, artifact, member } => {
             let cluster_uid = cluster.as_ref().map(uid_of).unwrap_or_default();
-            let cluster = cluster.as_ref().map(|object| Cluster {
+            let cluster = spec.as_ref().map(|spec| Cluster {
                 name: &backup.spec.cluster_ref.name,
                 namespace: &seen.namespace,
                 uid: &cluster_uid,
-                spec: &object.spec,
+                spec,
                 smallest_volume_bytes: None,
                 good_template: None,
                 platform: &context.platform,
@@ -257,9 +259,9 @@ fn job_name(backup: &str, purpose: JobPurpose) -> String {
 /// Where the data of a cluster would be read.
 fn source(
     name: &str,
-    cluster: Option<&MetaStoreCluster>,
+    cluster: Option<(&MetaStoreCluster, &ClusterSpec)>,
 ) -> Result<BackupSource, (&'static str, String)> {
-    let Some(cluster) = cluster else {
+    let Some((cluster, spec)) = cluster else {
         let message = format!("there is no MetaStoreCluster {name}");
         return Err((reasons::UNKNOWN, message));
     };
@@ -277,7 +279,7 @@ fn source(
         member: member.name.clone(),
         version: member.version.clone(),
         cluster_id,
-        pods: cluster.spec.job_pods(),
+        pods: spec.job_pods(),
     })
 }
 

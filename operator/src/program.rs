@@ -386,7 +386,9 @@ pub async fn plan(
             serde_json::from_str(change).context("the change of the spec is not valid JSON")?;
         let mut spec = serde_json::to_value(&object.spec)?;
         merge(&mut spec, change);
-        object.spec = serde_json::from_value(spec).context("the changed spec is not valid")?;
+        let spec = serde_json::from_value(spec).context("the changed spec is not valid")?;
+        // The object as its owner would write it.
+        object = MetaStoreCluster { spec, ..object };
     }
     let now = Timestamp::now();
     let (followed, seen) = look(&context, &object, now).await?;

@@ -356,6 +356,7 @@ fn the_operator_decides_in_its_core() {
     const FORBIDDEN: &[&str] = &[
         "classify(",
         "Class::",
+        "object.spec =",
         "spec.paused",
         "spec.hibernated",
         "spec.recovery",
