@@ -103,7 +103,7 @@ undo_deletions() {
     shop delete pods --all --grace-period=0 --force --wait=false >/dev/null 2>&1
     timeout 120 bash -c "until grep -q DELETE '$work/watch.log'; do sleep 0.01; done"
     "$history" undo namespace/shop "$from" --yes --compare-after=10s | tee "$work/middle"
-    grep -q 'the deletion still goes on' "$work/middle"
+    grep -q 'the deletion is still in progress' "$work/middle"
     check "in the middle of the deletion"
 
     # Pods take their time to end, and until then the controller leaves the other objects alone.

@@ -1,4 +1,4 @@
-//! Work that the program `metastore-history` does.
+//! The agent's commands that run `metastore-history`: export, test restore and undo.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -17,7 +17,7 @@ const UPLOAD_TIMEOUT: Duration = Duration::from_secs(120);
 /// The pause between two tries.
 const UPLOAD_PAUSE: Duration = Duration::from_secs(3);
 
-/// Writes the snapshot of the moment that the settings or the flags name.
+/// Exports a snapshot of the moment given in the settings or the flags.
 pub(super) async fn export(
     settings: &AgentSettings,
     flags: &[&str],

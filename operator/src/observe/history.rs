@@ -22,11 +22,11 @@ use crate::job_state::job_state;
 use crate::kubernetes::hash_of;
 use crate::waiting::whole_waiting_reason;
 
-/// A Pod responds from memory.
+/// Timeout of a status request. It is short, because the Pod responds from memory.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
-/// Limit of its response.
+/// Maximum size of the response.
 const STATUS_BYTES_MAX: usize = 1 << 20;
-/// Characters of its error in the status.
+/// Maximum length of a Pod's error in the status.
 const ERROR_CHARS_MAX: usize = 600;
 
 pub(crate) async fn observe(
@@ -92,7 +92,7 @@ fn address_of(pod: &Pod) -> Option<SocketAddr> {
     Some(SocketAddr::new(pod.status.as_ref()?.pod_ip.as_ref()?.parse().ok()?, port))
 }
 
-/// Returns the reason in the words of Kubernetes, such as a quota, if it reports one.
+/// Returns why the Deployment has no Pod: the message from Kubernetes, such as an exceeded quota, if there is one.
 async fn why_no_pod(client: &Client, cluster: &Cluster<'_>) -> kube::Result<String> {
     let name = names::history(cluster.name);
     let api: Api<Deployment> = Api::namespaced(client.clone(), cluster.namespace);

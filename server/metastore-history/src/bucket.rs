@@ -16,7 +16,7 @@ use sha2::{Digest, Sha256};
 use crate::format::{History, Position};
 use crate::text::SECOND_MS;
 
-/// How a snapshot's name shows its time.
+/// The time format in a snapshot's name.
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 
 /// The content of `timeline.json`.
@@ -37,7 +37,7 @@ pub struct Begin {
 pub struct Seen {
     pub revision: i64,
     pub time_ms: i64,
-    /// A random number of the keeper's spool.
+    /// The keeper's id: a random number that is stored in its spool.
     pub keeper: u32,
     /// That keeper counts as gone after this time.
     pub expires_ms: i64,
@@ -69,7 +69,7 @@ pub struct SnapshotFile {
 #[error("{0}")]
 pub struct Unreadable(pub String);
 
-/// The place of a kept history.
+/// The bucket or folder of a kept history.
 #[derive(Clone)]
 pub struct Bucket {
     pub store: Arc<dyn ObjectStore>,
@@ -78,12 +78,12 @@ pub struct Bucket {
 }
 
 impl Bucket {
-    /// Returns the end of the names of new files.
+    /// Returns the file name extension of new files.
     pub fn extension(&self) -> String {
         format!("{COMPRESSED}{}", if self.key.is_some() { ENCRYPTED } else { "" })
     }
 
-    /// Returns a text that changes with the set of keys, and tells nothing about them.
+    /// Returns a text that changes with the set of keys, and reveals nothing about them.
     pub fn keys_version(&self) -> String {
         let lines = self.key.iter().flat_map(|key| key.lines()).map(str::trim);
         let keys: BTreeSet<_> =

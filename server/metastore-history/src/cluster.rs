@@ -27,19 +27,19 @@ use tonic::{Request, Status, Streaming};
 use crate::format::{Event, Position};
 use crate::selection::{Selection, State, detached};
 
-/// How long the cluster may send nothing while a call waits.
+/// A call fails if the cluster sends nothing for this long.
 const SILENCE: Duration = Duration::from_secs(60);
-/// How long a watch may take to send a revision that may have no events. etcd looks every 100 ms.
+/// Timeout for watching a revision that may have no events. etcd serves lagging watches every 100 ms.
 const EMPTY_REVISION_TIMEOUT: Duration = Duration::from_secs(3);
-/// How often a watch asks whether it has all events.
+/// Interval between a watch's progress requests.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(300);
 /// Keys in one response, without and with their values. A member counts all keys of the range for each page.
 const KEYS_PAGE: i64 = 20_000;
 const VALUES_PAGE: i64 = 1000;
-/// Small calls that wait at once.
+/// Maximum number of concurrent small calls.
 pub const CALLS_AT_ONCE: usize = 16;
 
-/// A refusal of the cluster, or a lost call.
+/// An error status from the cluster, or from the connection to it.
 #[derive(Debug)]
 pub struct Refusal(pub Status);
 
@@ -69,7 +69,7 @@ pub fn lacks_revision(error: &anyhow::Error) -> bool {
     is_refusal(error, EtcdError::Compacted) || is_refusal(error, EtcdError::FutureRev)
 }
 
-/// The start of a watch was compacted. It has the oldest revision that is left.
+/// The error of a watch whose start revision is compacted. It contains the oldest remaining revision.
 #[derive(Debug, thiserror::Error)]
 #[error("the cluster is compacted up to revision {0}")]
 pub struct Compacted(pub i64);
@@ -248,7 +248,7 @@ impl Cluster {
 
     /// Watches a range from a revision on, with previous values.
     pub async fn watch(&self, range: &KeyRange, start_revision: i64) -> anyhow::Result<Watch> {
-        // This call gets a new token if one is needed, which the watch cannot.
+        // This call renews an expired token, which a watch cannot do.
         self.header(range).await?;
         let create = WatchRequest::create(WatchCreateRequest {
             key: range.start.clone(),
@@ -331,7 +331,7 @@ impl Watch {
         self.received.elapsed() > SILENCE
     }
 
-    /// Waits for the next events, which are whole revisions. A call that is dropped loses none.
+    /// Waits for the next events, which are whole revisions. Cancelling the call loses no events.
     pub async fn next(&mut self) -> anyhow::Result<Vec<Event>> {
         loop {
             let response = self.responses.message().await.map_err(Refusal)?;

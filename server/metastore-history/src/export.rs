@@ -21,7 +21,7 @@ use crate::text::Moment;
 use crate::timeline::{Timeline, locate};
 
 const BUFFER_BYTES: usize = 1 << 20;
-/// The time to live of a lease about which the keeper got no response.
+/// The time to live of a lease whose lookup by the keeper failed.
 const UNKNOWN_TTL_SECONDS: i64 = 3600;
 /// The time to live of a lease that had ended when the keeper asked. A member raises it to its minimum.
 const ENDED_TTL_SECONDS: i64 = 1;
@@ -100,7 +100,8 @@ pub async fn run(flags: Flags, bucket: &Bucket, scratch_folder: &Path) -> anyhow
     timeline.read(snapshot.revision, revision, save).await?;
     let changes = changes.into_inner().map_err(std::io::IntoInnerError::into_error)?;
 
-    // The result is not that revision of the history. With the next one, no keeper takes the restored cluster for it.
+    // With keys left out, the data differs from the history at this revision. The revision is raised by one, so that no keeper
+    // mistakes the restored cluster for a continuation of the history.
     let raised = i64::from(!flags.without.is_empty());
     let (revision, compact_revision) = (revision + raised, compact_revision + raised);
     let without = flags.without.into_iter().map(OsStringExt::into_vec).collect();

@@ -36,7 +36,7 @@ use crate::cluster::Cluster;
 use crate::text::{self, now_ms};
 use crate::timeline::End;
 
-/// How long the start waits for the bucket, and how long the end does.
+/// How long the keeper waits for the bucket at startup and at shutdown.
 const BUCKET_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The flags of `keep`.
@@ -45,23 +45,25 @@ pub struct Flags {
     /// Where the history is kept: s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or a folder
     #[arg(long, value_name = "LOCATION")]
     to: String,
-    /// How far back each moment can be restored. Older files are deleted
+    /// Retention: every moment within this time can be restored. Older files are deleted
     #[arg(long, default_value = "30d", value_parser = text::duration, value_name = "DURATION")]
     keep: Duration,
-    /// Time between two uploads, at least 100ms. The loss of all members costs the changes of this time and of one upload
+    /// Time between uploads, at least 100ms. If all members are lost, so are the changes of the last interval and of a running
+    /// upload
     #[arg(long, default_value = "5s", value_parser = interval, value_name = "DURATION")]
     interval: Duration,
-    /// Time between two joins of small files. Snapshots are taken after 1 to 24 of these, the sooner the more has changed
+    /// How often small files are joined. A snapshot is taken every 24 of these intervals, or as often as every one if much has
+    /// changed
     #[arg(long, default_value = "1h", value_parser = interval, value_name = "DURATION")]
     join_interval: Duration,
-    /// Folder in which changes wait while the bucket is away. It also needs room for one snapshot [default: a folder in
+    /// Folder that buffers changes while the bucket is unreachable. It also needs room for one snapshot [default: a folder in
     /// ~/.local/state/metastore-history]
     #[arg(long, value_name = "FOLDER")]
     spool_dir: Option<PathBuf>,
-    /// Most bytes of waiting changes. Later changes stay in the cluster, and a compaction there makes a hole
+    /// Maximum bytes of buffered changes. At this limit recording pauses, and a compaction meanwhile leaves a hole in the history
     #[arg(long, default_value_t = 2 << 30, value_name = "BYTES")]
     spool_bytes: u64,
-    /// Serve /metrics, /status and /healthz at this address, without TLS. They show no keys [default: nowhere]
+    /// Serve /metrics, /status and /healthz at this address, without TLS. They show no keys [default: off]
     #[arg(long, value_name = "HOST:PORT")]
     listen: Option<String>,
     /// The --etcd-prefix of kube-apiserver, for the plans that the web UI shows
@@ -114,7 +116,7 @@ pub async fn run(
         created.with_context(|| format!("cannot create the folder {}", location.bucket))?;
     }
     let bucket = Bucket { store: location.open()?, key };
-    // Fails for a file that has no key.
+    // Fails early if the age key file contains no key.
     bucket.encode(&crate::format::History::default())?;
     let spool_folder = flags.spool_folder().context("HOME is not set; give --spool-dir")?;
     let keeper = Arc::new(Keeper {
@@ -228,7 +230,7 @@ fn metrics(keeper: &Keeper) -> prometheus::Result<String> {
         ),
         (
             "failing",
-            "1 while a task of the keeper fails; its log says why.",
+            "1 while a task of the keeper fails; its log has the cause.",
             f64::from(!status.error.is_empty()),
         ),
         ("spare", "1 while another keeper writes the history.", f64::from(is_spare)),

@@ -1,4 +1,4 @@
-//! The little that this program reads of the objects of Kubernetes: their keys, their metadata, and three fields of specs.
+//! Reads the parts of Kubernetes objects that this program needs: keys, metadata, and three spec fields.
 
 use bytes::Bytes;
 use metastore_proto::encoded_field_bytes as field;
@@ -14,7 +14,7 @@ const CBOR: &[u8] = b"\xd9\xd9\xf7";
 pub const NAMESPACES: &str = "namespaces";
 pub const DEFINITIONS: &str = "apiextensions.k8s.io/customresourcedefinitions";
 
-/// The start of the keys of one control plane, with a slash at its end.
+/// The key prefix of one control plane, with a trailing slash.
 #[derive(Clone, Debug)]
 pub struct Registry(pub String);
 

@@ -1,4 +1,4 @@
-//! `log`: prints the changes of keys, and who made them.
+//! `log`: prints the changes of keys, and the client that made each.
 
 use std::collections::HashMap;
 use std::io::{BufRead, BufReader};
@@ -15,7 +15,7 @@ use crate::source::{self, Source};
 use crate::text::{self, Moment, SECOND_MS, printable, time};
 use crate::timeline::Timeline;
 
-/// How far the time of a request in the audit log may be from that of its change.
+/// Maximum time between a change and the request in the audit log that is matched with it.
 const AUDIT_DISTANCE_MS: i64 = 5 * SECOND_MS;
 
 /// The flags of `log`.
@@ -38,13 +38,13 @@ struct Line {
     revision: i64,
     time: Option<String>,
     change: &'static str,
-    /// The size of the value; of a deletion that of the deleted value.
+    /// The size of the value; for a deletion, the size of the deleted value.
     bytes: Option<usize>,
     key: String,
     by: Option<String>,
 }
 
-/// The requests of an audit log that wrote, by resource, namespace and name: their verb, time and user.
+/// The write requests of an audit log by resource, namespace and name: whether each is a deletion, its time, and its user.
 type Audit = HashMap<[String; 3], Vec<(bool, i64, String)>>;
 
 struct Printer<'a> {
@@ -71,7 +71,7 @@ pub async fn run(
         (Some(Moment::Revision(revision)), _) => revision,
         (Some(Moment::TimeMs(_)), Source::Cluster | Source::Snapshot(_)) => {
             eprintln!(
-                "only a kept history has the times of all changes, so --since leaves none out"
+                "--since is ignored: a time needs a kept history; give --from, or a revision"
             );
             1
         }
@@ -167,7 +167,8 @@ impl Printer<'_> {
         let object = registry.object(&pair.key, &pair.value);
         let before =
             previous.as_ref().and_then(|previous| registry.object(&previous.key, &previous.value));
-        // The API server renews the entry of a program that changes its fields. An undo writes old entries.
+        // The API server updates the `managedFields` entry of the client that writes. Compares entries, not times: an undo writes
+        // old ones.
         let is_new = |manager: &&crate::kubernetes::Manager| {
             before.as_ref().is_none_or(|before| !before.managers().contains(manager))
         };
@@ -275,7 +276,7 @@ struct AuditStatus {
 fn read_audit(path: &Path) -> anyhow::Result<Audit> {
     let mut audit = Audit::new();
     for line in BufReader::new(std::fs::File::open(path)?).split(b'\n') {
-        // The last line of a log that is being written is cut.
+        // The last line may be incomplete while the log is being written.
         let Ok(event) = serde_json::from_slice::<AuditEvent>(&line?) else { continue };
         let is_write = ["create", "update", "patch", "delete", "deletecollection"]
             .contains(&event.verb.as_str());

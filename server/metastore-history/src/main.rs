@@ -6,7 +6,7 @@
 //! cluster, bucket or snapshot file ─► past ─► plan ─► undo ─► cluster
 //! ```
 //!
-//! It speaks only etcd's API, and links no engine.
+//! It uses only etcd's API, and links no storage engine.
 
 mod bucket;
 mod cluster;
@@ -42,9 +42,9 @@ use crate::cluster::Cluster;
 use crate::kubernetes::Registry;
 use crate::selection::Selection;
 
-/// Interval of pings, and the time for their response. etcd refuses more frequent ones than every 5 s.
+/// Interval and timeout of keepalive pings. etcd refuses pings that are less than 5 s apart.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
-/// After this time a read goes to another endpoint.
+/// Timeout after which a read is sent to another endpoint.
 const ENDPOINT_TIMEOUT: Duration = Duration::from_secs(10);
 
 const EXAMPLES: &str = "Examples:
@@ -66,7 +66,7 @@ Buckets take their credentials from the usual variables, such as AWS_ACCESS_KEY_
 struct Flags {
     #[command(subcommand)]
     command: Command,
-    /// File with the output of age-keygen. `keep` encrypts for all keys in it, and the other commands decrypt with any
+    /// Key file from age-keygen. `keep` encrypts for every key in it; the other commands decrypt with any of them
     #[arg(long, global = true, value_name = "FILE", help_heading = "Common options")]
     age_key_file: Option<PathBuf>,
     /// Folder for temporary files, which are not encrypted: a snapshot and the changes after it [default: $TMPDIR or /tmp]
@@ -81,14 +81,14 @@ struct Flags {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Shows a plan, asks, and brings deleted keys back into the running cluster
+    /// Brings deleted keys back into the running cluster, after showing a plan and asking for confirmation
     Undo {
         #[command(flatten)]
         keys: Keys,
         #[command(flatten)]
         flags: Box<undo::Flags>,
     },
-    /// Prints each change of some keys, the oldest first
+    /// Prints each change of the selected keys, the oldest first
     Log {
         #[command(flatten)]
         keys: Keys,
@@ -97,18 +97,18 @@ enum Command {
     },
     /// Writes every change into a bucket or a folder, until it is stopped. With authentication it needs the role root
     Keep(keep::Flags),
-    /// Shows from when to when a history is kept, and its holes
+    /// Shows the time span that a kept history covers, and its holes
     Status {
         /// The kept history: the --to of `keep`
         #[arg(long, value_name = "LOCATION")]
         from: String,
-        /// Read every file of changes, to find damaged and missing ones. `export` tries a snapshot
+        /// Read every file of changes, to find damaged and missing ones. Snapshots are not checked; use `export` to test one
         #[arg(long)]
         verify: bool,
     },
-    /// Writes a moment of a kept history as a snapshot file, which metastoreutl and etcdutl restore
+    /// Writes the data at one moment of a kept history to a snapshot file, which metastoreutl and etcdutl can restore
     Export(export::Flags),
-    /// Prints the script with which a shell completes these commands
+    /// Prints a shell completion script
     Completion { shell: clap_complete::Shell },
 }
 
@@ -130,7 +130,7 @@ impl Keys {
 #[derive(Args)]
 #[command(next_help_heading = "Connection, as in etcdctl")]
 struct Connection {
-    /// The members, with commas between them
+    /// Comma-separated endpoints of the cluster
     #[arg(
         long,
         global = true,
@@ -140,13 +140,13 @@ struct Connection {
         value_name = "URLS"
     )]
     endpoints: Vec<String>,
-    /// The authority of the members' certificates [default: those of the system]
+    /// CA certificate that verifies the members [default: the system's CA certificates]
     #[arg(long, global = true, env = "ETCDCTL_CACERT", value_name = "FILE")]
     cacert: Option<PathBuf>,
     /// The client's certificate
     #[arg(long, global = true, env = "ETCDCTL_CERT", value_name = "FILE", requires = "key")]
     cert: Option<PathBuf>,
-    /// The key of that certificate
+    /// The private key of --cert
     #[arg(long, global = true, env = "ETCDCTL_KEY", value_name = "FILE")]
     key: Option<PathBuf>,
     /// The user, if authentication is on
@@ -158,7 +158,7 @@ struct Connection {
         value_name = "NAME[:PASSWORD]"
     )]
     user: Option<String>,
-    /// Its password
+    /// The password of --user
     #[arg(long, global = true, env = "ETCDCTL_PASSWORD", hide_env_values = true)]
     password: Option<String>,
 }
@@ -167,7 +167,7 @@ impl Connection {
     fn options(self) -> anyhow::Result<DialOptions> {
         anyhow::ensure!(
             self.key.is_none() || self.cert.is_some(),
-            "--key is the key of --cert; select a key of the store with key=KEY"
+            "--key is the private key of --cert; to select a key of the store, use key=KEY"
         );
         let tls = TlsSettings {
             cert_file: self.cert,
@@ -222,7 +222,7 @@ async fn run(flags: Flags) -> anyhow::Result<()> {
     let files = files
         .into_iter()
         .filter_map(|(flag, file)| Some(format!("--{flag}={}", file.as_ref()?.display())));
-    // Without its password. One from the environment stays there.
+    // The printed command must not show the password. A user from ETCDCTL_USER needs no flag.
     let user = user.as_ref().filter(|user| std::env::var("ETCDCTL_USER").as_ref() != Ok(user));
     let user = user.and_then(|user| user.split(':').next()).map(|name| format!("--user={name}"));
     let repeated = [format!("--endpoints={}", endpoints.join(","))]
@@ -298,7 +298,7 @@ fn main() -> ExitCode {
     let flags = Flags::parse();
     let outcome = tokio::runtime::Runtime::new().context("cannot start").and_then(|runtime| {
         let outcome = runtime.block_on(run(flags));
-        // Threads of a keeper still use it, and end with the process.
+        // The keeper's threads still use the runtime. They end with the process.
         std::mem::forget(runtime);
         outcome
     });

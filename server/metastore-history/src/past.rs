@@ -39,7 +39,7 @@ pub struct Past {
 struct Step {
     revision: i64,
     time_ms: Option<i64>,
-    /// The key and the verb for it, if an undo without a moment would take this change back.
+    /// The key, and a verb such as "deleted". `None`: an undo without `--at` would not revert this change.
     undone: Option<(Bytes, &'static str)>,
     /// The lease of a deleted key.
     lease: i64,
@@ -56,7 +56,7 @@ pub struct NoDeletion(String);
 pub struct Search<'a> {
     pub cluster: &'a Cluster,
     pub selection: &'a Selection,
-    /// Whether the last change of keys is taken back, and not their last deletion.
+    /// Whether the undo reverts the last change of the keys, instead of their last deletion.
     pub is_exact: bool,
     pub scratch_folder: &'a Path,
 }
@@ -108,7 +108,7 @@ impl Search<'_> {
     fn nothing(&self) -> String {
         let is_change = self.is_exact && self.selection.root.is_none();
         let leases = if self.selection.root.is_none() && !self.selection.range.is_single() {
-            ", but for keys whose leases have ended,"
+            " (not counting keys whose leases have ended)"
         } else {
             ""
         };
@@ -130,7 +130,7 @@ impl Search<'_> {
         };
         Step {
             revision: event.revision(),
-            // The mark of a Pod is the time at which it must have ended.
+            // Only a root's `deletionTimestamp` is the time of its deletion. A Pod's is the end of its grace period.
             time_ms: time_ms.or(marked_ms.filter(|_| self.selection.root.is_some())),
             undone: verb.map(|verb| (Bytes::copy_from_slice(&event.pair.key), verb)),
             lease: event
@@ -146,7 +146,8 @@ impl Search<'_> {
         }
     }
 
-    /// Returns the moment before the last step that an undo takes back. The end of a lease is no such step.
+    /// Returns the moment before the last step that an undo reverts. Skips keys whose lease has ended, unless only one key is
+    /// selected.
     async fn last(&self, steps: &[Step]) -> anyhow::Result<Option<Past>> {
         let mut lives = HashMap::from([(0, true)]);
         for step in steps.iter().rev() {
@@ -201,7 +202,7 @@ impl Search<'_> {
         Ok((self.last(&steps).await?, oldest))
     }
 
-    /// Reads the state from the cluster. Gives the moment back as the error if the cluster does not have its revision.
+    /// Reads the state from the cluster. Returns `past` unchanged as `Err` if the cluster does not have its revision.
     async fn read_cluster(&self, past: Past) -> anyhow::Result<Result<Past, Past>> {
         match self.cluster.state(self.selection, past.revision).await {
             Ok(state) => Ok(Ok(Past { state, ..past })),
@@ -210,7 +211,7 @@ impl Search<'_> {
         }
     }
 
-    /// Without a revision it reads the snapshot's last one, unless the deletion of a root had begun by then.
+    /// Reads a snapshot. The default is its newest revision, or the one before the root's deletion if that had begun.
     async fn in_snapshot(
         &self,
         snapshot: &Snapshot,
@@ -246,7 +247,7 @@ impl Search<'_> {
         may_use_cluster: bool,
     ) -> anyhow::Result<Past> {
         let newest = timelines.last().context("there is no timeline")?;
-        // If the end cannot be read or compared, the files still serve.
+        // The earlier files are usable even if the end cannot be read or compared with the cluster.
         let end = match newest.end().await? {
             (end, None) => Ok(end),
             (_, Some(damage)) => Err(damage),
@@ -350,7 +351,7 @@ impl Search<'_> {
             };
             let is_shorter = snapshot.as_ref().map_or(u64::MAX, forward_bytes)
                 > timeline.bytes_between(past.revision, end);
-            // Whatever fails here, the snapshot can still serve.
+            // If this fails, the snapshot is used instead.
             if is_shorter
                 && let Ok(Some(state)) = self.backwards(timeline, past.revision, end).await
             {
@@ -422,7 +423,7 @@ impl Search<'_> {
         Ok(None)
     }
 
-    /// Reads the cluster at the end of a timeline, and takes back the changes after a revision. `None`: a previous value is missing.
+    /// Reads the cluster at revision `end`, and reverts the changes after `revision`. `None`: a previous value is missing.
     async fn backwards(
         &self,
         timeline: &Timeline,

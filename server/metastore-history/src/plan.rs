@@ -11,22 +11,22 @@ use crate::kubernetes::{DEFINITIONS, NAMESPACES, Object, encryption_key};
 use crate::selection::{Selection, State, prefixed};
 use crate::text::printable;
 
-/// Resources whose objects make no controller create others, and that workloads need.
+/// Resources that workloads depend on, and for which no controller creates further objects.
 const PASSIVE: [&str; 5] =
     ["configmaps", "secrets", "serviceaccounts", "persistentvolumeclaims", "services/specs"];
 
-const REMADE: &str = "controllers make them anew";
-const BARE_POD: &str = "no controller makes them anew; --with=pods brings them back";
-const LEFT_OUT: &str = "--without names them";
+const REMADE: &str = "controllers recreate them";
+const BARE_POD: &str = "no controller recreates them; --with=pods brings them back";
+const LEFT_OUT: &str = "--without excludes them";
 const LEASE_ENDED: &str = "their leases have ended";
 const WAS_MARKED: &str = "they were being deleted at that moment";
 const DIFFERS: &str = "they have changed since; --exact changes them back";
-pub const REPLACED: &str = "other objects have their names now, and stay";
+pub const REPLACED: &str = "other objects with the same names exist now";
 const NO_OWNER: &str = "their owners are gone, so the garbage collector would delete them";
 const NO_NAMESPACE: &str = "their namespaces are gone; undo namespace/NAME first";
 const NO_DEFINITION: &str = "their definitions are gone; undo crd/NAME first";
 
-/// Whether the objects of a resource describe what runs now.
+/// Whether a resource only describes running workloads, so that old objects of it are outdated.
 pub fn is_transient(resource: &str) -> bool {
     ["pods", "events", "leases", "endpointslices", "services/endpoints"].contains(&resource)
 }
@@ -34,7 +34,7 @@ pub fn is_transient(resource: &str) -> bool {
 /// The choices of the user.
 #[derive(Clone, Default, clap::Args)]
 pub struct Choices {
-    /// Also change and delete keys, so that they are as at the moment. Otherwise only missing keys come back
+    /// Also change and delete keys, so that all match the chosen moment. Without this flag, only missing keys come back
     #[arg(long)]
     pub exact: bool,
     /// Also bring back these resources of Kubernetes: pods, events, leases, endpoints, endpointslices
@@ -43,8 +43,8 @@ pub struct Choices {
     /// Leave out these resources of Kubernetes, for example jobs
     #[arg(long, value_delimiter = ',', value_name = "RESOURCES")]
     pub without: Vec<String>,
-    /// Write encrypted values although no value in the cluster has their encryption key. If the API server lacks the key, it can no
-    /// longer list that resource
+    /// Write encrypted values even if no value in the cluster uses their encryption key. If the API server lacks that key, it can
+    /// no longer list the resource
     #[arg(long)]
     pub trust_encryption_keys: bool,
 }
@@ -52,7 +52,7 @@ pub struct Choices {
 /// A kind of write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Also of an object that is being deleted.
+    /// Creates a missing key, or restores an object that is being deleted.
     Create,
     Change,
     Delete,
@@ -61,7 +61,7 @@ pub enum Action {
 /// A key as the plan shows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Item {
-    /// Of Kubernetes; empty for other keys.
+    /// The Kubernetes kind; empty for other keys.
     pub kind: String,
     pub name: String,
 }
@@ -72,15 +72,15 @@ pub struct Write {
     pub key: Bytes,
     pub item: Item,
     pub action: Action,
-    /// The revision of the key's last change, as the plan saw it. 0: it is missing.
+    /// The key's mod revision when the plan was made. 0: the key is missing.
     pub present_revision: i64,
     /// `None`: the key is deleted.
     pub pair: Option<KeyValue>,
-    /// Each wave is written after a pause, so that the garbage collector has seen the one before.
+    /// Writes are grouped in waves. A pause between two waves lets the garbage collector process the earlier one.
     pub wave: usize,
-    /// The key of the topmost owner. A family goes into one transaction if it fits.
+    /// The key of the topmost owner. Writes with the same one form a family, which goes into one transaction if it fits.
     pub family: Bytes,
-    /// Whether the garbage collector may have a reason to delete it.
+    /// Whether the object has an owner or is unreadable, so that the garbage collector may delete it.
     pub may_have_owner: bool,
 }
 
@@ -105,13 +105,13 @@ impl Write {
 pub struct Plan {
     /// In the order in which they are written.
     pub writes: Vec<Write>,
-    /// The keys that stay as they are, although they differ from the past, by the reason.
+    /// The keys that differ from the past but are not written, grouped by the reason.
     pub left: BTreeMap<&'static str, Vec<Item>>,
     pub warnings: Vec<String>,
 }
 
 impl Plan {
-    /// Whether a reason needs the names of the objects, and not only their number.
+    /// Whether the plan lists the objects with this reason by name, instead of only counting them.
     pub fn names_objects(reason: &str) -> bool {
         ![REMADE, LEFT_OUT, DIFFERS].contains(&reason)
     }
@@ -126,7 +126,7 @@ pub struct Planner<'a> {
     present: &'a State,
     /// Keys that were read outside the selection.
     outside: HashMap<Bytes, Option<KeyValue>>,
-    /// All keys of Kubernetes by their last part, once an owner was looked for.
+    /// All Kubernetes keys by object name. Filled by the first search for an owner.
     by_name: Option<HashMap<String, Vec<Bytes>>>,
     leases: HashMap<i64, bool>,
 }
@@ -170,7 +170,7 @@ pub async fn plan(
             .filter_map(|pair| planner.object(pair))
             .any(|object| object.is_called(named))
         {
-            plan.warnings.push(format!("no object is of the resource {named}; use its full name, such as persistentvolumeclaims"));
+            plan.warnings.push(format!("no object belongs to the resource {named}; use its full name, such as persistentvolumeclaims"));
         }
     }
     if choices.exact {
@@ -180,7 +180,7 @@ pub async fn plan(
             let what = &selection.text;
             anyhow::ensure!(
                 choices.without.is_empty(),
-                "{what} did not exist at that moment, and --without would leave objects without it"
+                "{what} did not exist at that moment, so the undo deletes it, and --without would orphan its objects"
             );
             plan.warnings.push(format!("{what} did not exist at that moment. It is deleted with all its objects, and no finalizer runs"));
         }
@@ -279,7 +279,7 @@ impl<'a> Planner<'a> {
         if is_named(&self.choices.without) {
             return Some(LEFT_OUT);
         }
-        // Endpoints that a person or Patroni writes have no controller.
+        // No controller recreates Endpoints that were written by hand or by Patroni.
         let is_remade = match name.resource {
             "endpointslices" => !object.owners().is_empty(),
             "services/endpoints" => {
@@ -300,7 +300,7 @@ impl<'a> Planner<'a> {
         (is_remade && !is_wanted).then_some(if is_bare_pod { BARE_POD } else { REMADE })
     }
 
-    /// Decides about a key of the past. `None`: it is as it was. The error is why it stays different.
+    /// Returns the action for a key of the past, or as `Err` the reason why it is not written. `None`: nothing to do or report.
     async fn action(
         &mut self,
         pair: &KeyValue,
@@ -353,7 +353,7 @@ impl<'a> Planner<'a> {
         Ok(Some(Ok(action)))
     }
 
-    /// Whether the cluster has an owner, which is not being deleted. An encrypted object of its name counts as it.
+    /// Whether this owner exists and is not being deleted. An encrypted object has no readable UID, so its name is enough.
     async fn has_owner(
         &mut self,
         owner: &crate::kubernetes::Owner,
@@ -388,9 +388,9 @@ impl<'a> Planner<'a> {
 
     /// Puts owners before their dependents, and leaves out the objects whose owners do not come back.
     ///
-    /// The garbage collector remembers deleted owners. When it sees an object before its owner, it checks that owner, and deletes
-    /// it if it remembers the owner's owner. So an object comes a wave after its owner, unless that has no owner that comes back.
-    /// Those come together, because a Deployment without its ReplicaSet makes a new one at once.
+    /// The garbage collector caches the UIDs of deleted owners. Take a chain: A owns B, and B owns C. If the collector receives C
+    /// before B, it checks B, finds A in that cache, and deletes B. So C is written one wave after B. A and B share the first wave,
+    /// because a Deployment without its ReplicaSet creates a new one at once.
     async fn in_order(
         &mut self,
         mut writes: BTreeMap<Bytes, Write>,
@@ -411,9 +411,9 @@ impl<'a> Planner<'a> {
         let readable: BTreeSet<_> =
             past.values().filter_map(|pair| Some(self.object(pair)?.uid()?.to_owned())).collect();
 
-        // Each object that comes back, with the owners of it that come back.
+        // Each object to create, with those of its owners that are created, too.
         let mut waiting: BTreeMap<&Bytes, Vec<&Bytes>> = BTreeMap::new();
-        // Those that need none of them.
+        // Objects that do not depend on a created owner: they have no owner, or one that exists.
         let mut held = BTreeSet::new();
         for (key, object) in &objects {
             let owners = waiting.entry(key).or_default();
@@ -468,7 +468,8 @@ impl<'a> Planner<'a> {
             }
         }
 
-        // If a wave needs several transactions, workloads come after their data. The owner of an encrypted object is not known.
+        // If a wave needs several transactions, workloads come after their data. Encrypted objects come last: their owners are
+        // unknown.
         let rank = |family: &Bytes| match objects.get(family).map(|object| (object.name, object)) {
             Some((name, _)) if [NAMESPACES, DEFINITIONS].contains(&name.resource) => 0,
             Some((name, _))
@@ -493,7 +494,8 @@ impl<'a> Planner<'a> {
         Ok(writes)
     }
 
-    /// Fails if no value in the cluster shows that the API server still has the encryption key of a value.
+    /// Fails if a value to write has an encryption key that no current value of its resource uses: the API server may lack that
+    /// key.
     async fn check_encryption(&self, writes: &[Write]) -> anyhow::Result<()> {
         let objects = writes.iter().filter_map(|write| self.object(write.pair.as_ref()?));
         let keys: BTreeSet<_> = objects

@@ -37,7 +37,7 @@ pub struct Selection {
     pub registry: Registry,
     /// The key of the Namespace or of the CustomResourceDefinition.
     pub root: Option<Bytes>,
-    /// Has the other keys.
+    /// The range that contains the selected keys other than the root.
     pub range: KeyRange,
     /// Selects only the objects of this namespace from the range.
     pub namespace: Option<String>,
@@ -98,7 +98,7 @@ impl Selection {
         self.root.clone().map_or_else(|| self.range.clone(), KeyRange::single)
     }
 
-    /// Whether an event deletes a key or marks an object for deletion, which was not marked before.
+    /// Whether an event deletes a key, or marks an object for deletion for the first time.
     pub fn begins_deletion(&self, event: &Event) -> bool {
         (event.is_deletion || self.registry.is_marked(&event.pair))
             && !event.previous.as_ref().is_some_and(|previous| self.registry.is_marked(previous))

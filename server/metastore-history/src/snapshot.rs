@@ -45,7 +45,7 @@ impl Row<'_> {
     }
 }
 
-/// Takes rows.
+/// A callback that receives rows.
 pub type RowVisitor<'a> = dyn FnMut(Row<'_>) -> anyhow::Result<()> + 'a;
 
 /// An open snapshot.

@@ -1,4 +1,4 @@
-//! Where the past is read.
+//! The sources of past revisions: the cluster, a snapshot file, or a kept history.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! `status`: from when to when a history is kept.
+//! `status`: shows the time span that a kept history covers.
 
 use serde::Serialize;
 
@@ -39,7 +39,7 @@ pub struct TimelineStatus {
 }
 
 impl Status {
-    /// Returns the part that a list of the files shows.
+    /// Returns the part of the status that a listing provides, without reading files.
     pub fn of(timelines: &[Timeline]) -> Self {
         let describe = |timeline: &Timeline| {
             let first = timeline.snapshots.first();

@@ -15,7 +15,7 @@ pub fn now_ms() -> i64 {
     Timestamp::now().as_millisecond()
 }
 
-/// Returns the later of two times. One that is far ahead of the clock is from a wrong clock, and does not count.
+/// Returns the later of two times. Ignores a time far in the future, which comes from a wrong clock.
 pub fn later(first_ms: i64, second_ms: i64) -> i64 {
     let now = now_ms();
     [first_ms, second_ms]
@@ -46,7 +46,7 @@ pub fn printable(bytes: &[u8]) -> String {
     }
 }
 
-/// Returns a text as one word of a shell.
+/// Quotes a text as one shell argument.
 pub fn shell_word(text: &str) -> String {
     match text.chars().all(|c| c.is_ascii_alphanumeric() || "/=:.,_-+@%".contains(c)) {
         true => text.to_owned(),
@@ -90,7 +90,7 @@ impl FromStr for Moment {
     }
 }
 
-/// Prints a line. If the reader has gone, as `head` does, the program goes on: an undo must not end in the middle.
+/// Prints a line, and returns whether that worked. A closed pipe, as after `head`, must not abort an undo halfway.
 pub fn print(line: &str) -> bool {
     use std::io::Write;
     writeln!(std::io::stdout(), "{line}").is_ok()
@@ -104,7 +104,7 @@ pub fn cause(error: &anyhow::Error) -> String {
             text = if text.is_empty() { part } else { format!("{text}: {part}") };
         }
     }
-    // The response of a bucket is a page of XML that differs each time.
+    // An object store's error is an XML document that differs each time. Only its code is kept.
     if let Some((start, page)) = text.split_once("<?xml")
         && let Some((code, _)) =
             page.split_once("<Code>").and_then(|(_, rest)| rest.split_once('<'))

@@ -13,11 +13,12 @@ use crate::text::{Moment, SECOND_MS, later, time};
 
 /// Files that are fetched ahead of the reader.
 const FETCHES_AT_ONCE: usize = 8;
-/// Small files before the wanted one that are read, too. The files of two keepers can overlap.
+/// Number of earlier small files that are read in addition, because the files of two keepers can overlap.
 const OVERLAP_FILES: usize = 2;
-/// How often a reader lists the files again, because a keeper has joined some of them.
+/// How many times a reader lists the files. A keeper may join listed files before they are read.
 const LISTINGS_MAX: usize = 3;
-/// The longest span in which a change may have been made, for a time in that span to count as before it.
+/// The time of a change is recorded as a span. If the requested time is inside a span up to this long, the change counts as later
+/// than it. Inside a longer span, the request fails.
 const UNCERTAINTY_MAX_MS: i64 = 5 * SECOND_MS;
 const TOO_OLD: &str = "the moment is older than the kept history; `status` shows its start";
 
@@ -29,7 +30,7 @@ pub struct End {
     pub complete_ms: i64,
 }
 
-/// A fault behind the last revision of a timeline that can be read.
+/// A fault after the last readable revision of a timeline.
 #[derive(Debug, thiserror::Error)]
 pub enum Damage {
     #[error("the history can be read only up to revision {revision}: {cause}")]
@@ -46,7 +47,7 @@ pub struct Timeline {
     pub bucket: Bucket,
     pub number: u32,
     pub begin: Begin,
-    /// It was read before the list, which therefore has its revision.
+    /// `seen.json`. It is read before the files are listed, so they must include its revision.
     seen: Option<Seen>,
     pub changes: Vec<ChangeFile>,
     pub snapshots: Vec<SnapshotFile>,
@@ -103,10 +104,10 @@ impl Timeline {
         self.snapshots.first().map_or(before_changes, |file| file.revision.min(before_changes))
     }
 
-    /// Reads the last files. Returns the end of those that can be read, and the damage behind it.
+    /// Reads the last files. Returns the end of the readable ones, and any damage after it.
     pub async fn end(&self) -> anyhow::Result<(End, Option<Damage>)> {
         let mut found = self.end_as_listed().await?;
-        // A keeper may have joined the last files since the list, or while it was made.
+        // A keeper may have joined the last files during or after the listing.
         for _ in 1..LISTINGS_MAX {
             if !matches!(found, None | Some((_, Some(Damage::Missing { .. })))) {
                 break;
@@ -117,7 +118,7 @@ impl Timeline {
         found.context("the last file of the history has gone; try again")
     }
 
-    /// `None`: a listed file has gone.
+    /// Finds the end among the listed files. `None`: one of them was deleted.
     async fn end_as_listed(&self) -> anyhow::Result<Option<(End, Option<Damage>)>> {
         let mut end = End { position: self.begin.position, complete_ms: self.begin.time_ms };
         let mut damage = None;
@@ -159,7 +160,7 @@ impl Timeline {
         Ok(Some((end, damage)))
     }
 
-    /// Returns the file that has a revision, or follows it.
+    /// Returns the file that contains a revision, or begins right after it.
     pub async fn file_with(&self, revision: i64) -> anyhow::Result<Option<History>> {
         for file in self.files_between(revision - 1, revision + 1).iter().rev() {
             match self.bucket.read(&file.name).await {
@@ -299,7 +300,8 @@ impl Timeline {
         Ok(revision)
     }
 
-    /// Returns the snapshot from which a revision is made. With a time it prefers one that has the users of that time.
+    /// Returns the snapshot from which a revision is rebuilt. With a time, it prefers one up to that time, which has the users of
+    /// then.
     pub fn snapshot_for(
         &self,
         revision: i64,
@@ -318,7 +320,8 @@ impl Timeline {
         })
     }
 
-    /// Fetches the snapshot of [`Self::snapshot_for`]. If that fails, an earlier one with its changes serves as well.
+    /// Fetches the snapshot of [`Self::snapshot_for`]. If that fails, it fetches the one before, from which the revision can also
+    /// be rebuilt.
     pub async fn download(
         &self,
         revision: i64,
@@ -351,8 +354,8 @@ impl Timeline {
     }
 }
 
-/// Returns the timeline and the revision of a moment; without one, the newest that has a snapshot. If several timelines have a
-/// revision, because the cluster was restored, the newest one counts.
+/// Returns the timeline and the revision of a moment; without a moment, the end of the newest timeline. After a restore, several
+/// timelines can have the same revision; the newest one is used.
 pub async fn locate(
     timelines: &[Timeline],
     moment: Option<Moment>,

@@ -28,7 +28,7 @@ use crate::selection::{Selection, State};
 use crate::source::{self, Source};
 use crate::text::{self, DAY_MS, Moment, count, now_ms, shell_word};
 
-/// Limits of one transaction, below those of a member with default options. Two levels of transactions have the keys.
+/// Limits of one transaction, below a member's default limits. The keys are split into groups, each a nested transaction.
 const BATCH_BYTES: usize = 1 << 20;
 const GROUP_KEYS: usize = 60;
 const BATCH_KEYS: usize = GROUP_KEYS * GROUP_KEYS;
@@ -36,14 +36,14 @@ const BATCH_KEYS: usize = GROUP_KEYS * GROUP_KEYS;
 const OVERHEAD_BYTES: usize = 64;
 /// Pause between two waves.
 const WAVE_PAUSE: Duration = Duration::from_secs(2);
-/// A pass of a controller counts as ended when it has deleted nothing for so long, or has lasted for the second time.
+/// A controller's deletion pass counts as finished after `QUIET` without a deletion, or at the latest after `PASS_TIMEOUT`.
 const QUIET: Duration = Duration::from_secs(10);
 const PASS_TIMEOUT: Duration = Duration::from_secs(180);
-/// How often the objects that a controller has deleted again are written again.
+/// How many times the undo rewrites objects that a controller has deleted again.
 const REPAIRS_MAX: usize = 2;
-/// How often a transaction is sent whose response is lost. Its conditions make that safe.
+/// How many times a transaction is sent if its response is lost. Its conditions make a repeat safe.
 const SENDS_MAX: usize = 5;
-/// Kinds or names in one line of the plan, and warnings in the plan.
+/// Maximum number of kinds or names in one line of the plan, and of warnings in the plan.
 const SHOWN_MAX: usize = 8;
 
 const WRITTEN_SINCE: &str = "a client has written them since the plan";
@@ -62,22 +62,22 @@ pub struct Flags {
     /// Only show the plan
     #[arg(long)]
     dry_run: bool,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
-    /// Name every key in the plan
+    /// List every key in the plan
     #[arg(long, short)]
     verbose: bool,
-    /// Compare again after this time, and repair what a controller of Kubernetes has deleted meanwhile. 0s: do not
+    /// Check again after this time, and restore objects that a Kubernetes controller has deleted meanwhile. 0s: do not check
     #[arg(long, default_value = "30s", value_parser = text::duration, value_name = "DURATION")]
     compare_after: Duration,
     /// The revision of a dry run that the user has confirmed. Keys that clients have written since are not changed or deleted
     #[arg(long, hide = true)]
     planned_at: Option<i64>,
-    /// The command by which the user has called this one, for the line that says how to take the undo back
+    /// The command that the user typed, for the "take it back with" line
     #[arg(long, hide = true)]
     command_name: Option<String>,
-    /// The common flags that this line must repeat.
+    /// The common flags that the "take it back with" line must repeat.
     #[arg(skip)]
     pub repeated: Vec<String>,
 }
@@ -99,10 +99,10 @@ pub struct Report {
     text: String,
 }
 
-/// The keys that were not written, by the reason.
+/// The keys that were not written, grouped by the reason.
 type Failures = BTreeMap<String, Vec<Item>>;
 
-/// An undo that is going on.
+/// A running undo.
 pub struct Undo<'a> {
     pub cluster: &'a Cluster,
     pub selection: &'a Selection,
@@ -162,7 +162,7 @@ impl Undo<'_> {
                 |state: &State| state.get(*root).map(|pair| selection.registry.is_marked(pair));
             is_marked(&present) == Some(true) && is_marked(&past.state) == Some(false)
         });
-        // The controller writes a marked root again and again.
+        // The root is exempt: while it is marked for deletion, its controller keeps updating it.
         let is_newer = |write: &mut Write| {
             flags.planned_at.is_some_and(|revision| write.present_revision > revision)
                 && Some(&write.key) != root
@@ -270,7 +270,7 @@ impl Undo<'_> {
         let own = [
             (
                 is_being_deleted,
-                "the deletion still goes on. The undo waits for the end of the controller's pass, stops the deletion, and also brings back what it has taken until then",
+                "the deletion is still in progress. The undo waits until the controller pauses, cancels the deletion, and also restores the objects deleted meanwhile",
             ),
             (
                 is_old && has_objects,
@@ -305,7 +305,7 @@ impl Undo<'_> {
         };
     }
 
-    /// Prints one line about some keys: their names if they are few or `names` asks for them, otherwise their number by kind.
+    /// Prints one line about some keys: their names if they are few or `names` is set, otherwise their number by kind.
     fn row(&mut self, verb: &str, items: &[&Item], names: bool, reason: &str) {
         if items.is_empty() {
             return;
@@ -329,7 +329,7 @@ impl Undo<'_> {
         }
     }
 
-    /// Writes a plan. `marked_root` is the key of a Namespace or definition whose deletion still goes on.
+    /// Executes a plan. `marked_root` is the key of a Namespace or definition that is still being deleted.
     async fn carry_out(
         &mut self,
         past: &Past,
@@ -377,15 +377,16 @@ impl Undo<'_> {
         self.plan(past, &Choices { exact: false, ..self.flags.choices.clone() }).await
     }
 
-    /// Whether the selection has a root, which is missing or marked.
+    /// Whether the selection's root is missing or marked for deletion. False if it has no root.
     fn is_deleted(&self, state: &State) -> bool {
         let Selection { root, registry, .. } = self.selection;
         root.as_ref()
             .is_some_and(|root| state.get(root).is_none_or(|pair| registry.is_marked(pair)))
     }
 
-    /// Waits while the controller of a marked root deletes its objects. It writes the root at the end of each pass, and cannot be
-    /// stopped before. Meanwhile the mark keeps other controllers from making new objects in the place of the deleted ones.
+    /// Waits until the controller of a root that is marked for deletion has finished one pass over its objects. A pass cannot be
+    /// interrupted, and ends with an update of the root. Meanwhile the mark keeps other controllers from recreating the deleted
+    /// objects.
     async fn until_pass_has_ended(&self, past: &Past, root: &Bytes) -> anyhow::Result<()> {
         let Self { cluster, selection, .. } = *self;
         let Some(present) = cluster.get(root.clone(), 0).await? else { return Ok(()) };
@@ -415,8 +416,8 @@ impl Undo<'_> {
         Ok(())
     }
 
-    /// Deletes the ReplicaSets that have lost Pods under the mark, so that they come back with the other objects. Their controller
-    /// was refused the new Pods, and waits for them until it sees the ReplicaSet go.
+    /// Deletes the ReplicaSets that lost Pods during the deletion, so that they are restored with the other objects. The API server
+    /// refused their replacement Pods, and their controller keeps waiting for those until the ReplicaSet is deleted.
     async fn delete_stalled_replica_sets(&mut self, past: &Past) -> anyhow::Result<()> {
         let registry = &self.selection.registry;
         let (_, present) = self.missing(past).await?;
@@ -453,7 +454,8 @@ impl Undo<'_> {
         Ok(())
     }
 
-    /// Compares again, and writes the objects again that a controller has deleted. `replaced` were so in the plan.
+    /// Checks again, and rewrites the objects that a controller has deleted. `replaced` lists the objects that the plan already
+    /// reported as replaced.
     async fn repair(
         &mut self,
         past: &Past,
@@ -491,7 +493,7 @@ impl Undo<'_> {
                 "check",
                 &remade.iter().collect::<Vec<_>>(),
                 true,
-                "controllers have made them anew, with other UIDs",
+                "controllers have recreated them with new UIDs",
             );
             if items.is_empty() {
                 self.say("nothing is missing");
@@ -503,8 +505,8 @@ impl Undo<'_> {
         Ok(())
     }
 
-    /// At the end of its pass, the namespace controller takes its finalizer from the Namespace, also from one without a mark. A later
-    /// deletion would then leave the objects behind. Returns the write that repairs this.
+    /// Returns the write that restores a Namespace's finalizer. The namespace controller removes it at the end of its pass, even if
+    /// the Namespace is no longer marked for deletion. Without it, a later deletion would leave the objects behind.
     fn lost_finalizer(&self, past: &Past, present: &State, root: &Bytes) -> Option<Write> {
         let (then, now) = (past.state.get(root)?, present.get(root)?);
         let [before, after] =
@@ -550,7 +552,7 @@ impl Undo<'_> {
                     Err(error) if !is_about_one_key(&error) => {
                         let revision = self.report.revision;
                         return Err(error.context(format!(
-                            "the undo has ended in the middle; repeat it with --at={revision}"
+                            "the undo stopped partway; repeat it with --at={revision}"
                         )));
                     }
                     Err(error) if batch.len() == 1 => fail(error.to_string(), &batch[0]),
@@ -559,14 +561,14 @@ impl Undo<'_> {
                         waiting.extend([second, first]);
                     }
                 }
-                // Leaves the cluster half of its time for its clients.
+                // Pauses as long as the batch took, so that the cluster has time for other clients.
                 sleep(started.elapsed() * u32::from(!waiting.is_empty())).await;
             }
         }
         Ok(failed)
     }
 
-    /// Sends one transaction, in which each key has its own condition. Returns for each key whether it is as wanted.
+    /// Sends one transaction, in which each key has its own condition. Returns for each key whether it now has the planned content.
     async fn send(&mut self, batch: &[Write]) -> anyhow::Result<Vec<bool>> {
         let nested = |success| TxnRequest { success, ..TxnRequest::default() };
         let operation = |request| RequestOp { request: Some(Request::RequestTxn(request)) };
@@ -614,7 +616,7 @@ fn inner(response: &TxnResponse) -> impl Iterator<Item = &TxnResponse> {
     })
 }
 
-/// Returns the transaction that writes a key if it is as the plan saw it.
+/// Returns the transaction that writes a key only if it is unchanged since the plan.
 fn conditional(write: &Write) -> TxnRequest {
     let key = write.key.clone();
     let compare = Compare {
@@ -642,7 +644,7 @@ fn conditional(write: &Write) -> TxnRequest {
     }
 }
 
-/// Cuts a wave into transactions, between families.
+/// Splits a wave into transactions. A family is never split.
 fn batches(mut wave: &[Write]) -> Vec<&[Write]> {
     let size = |write: &Write| {
         2 * write.key.len()

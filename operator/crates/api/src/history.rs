@@ -25,7 +25,7 @@ pub struct HistorySpec {
     /// How long changes stay in the store; at least `1h`.
     #[serde(default = "default_keep")]
     pub keep: DurationText,
-    /// Time between two uploads, from `1s` to `1m`. If all volumes are lost, so are the changes of this time.
+    /// Time between uploads, from `1s` to `1m`. If all volumes are lost, so are the changes since the last upload.
     #[serde(default = "default_interval")]
     pub interval: DurationText,
     /// Pods that keep the history: 1, or 2 for a spare on another node.
@@ -71,7 +71,7 @@ pub struct HistoryStatus {
     /// Why the last test restore failed. Absent: it did not.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub verification_error: Option<String>,
-    /// Since when no Pod reports a history that can be restored. Absent: one does.
+    /// The time since which no Pod has reported a restorable history. Absent: a Pod reports one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unknown_since: Option<Time>,
 }
@@ -80,7 +80,7 @@ pub struct HistoryStatus {
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct UndoTask {
-    /// The keys: `key=KEY` or `prefix=PREFIX`; in the store of a Kubernetes also `namespace/NAME` or `crd/NAME`.
+    /// The keys: `key=KEY` or `prefix=PREFIX`; for Kubernetes data also `namespace/NAME` or `crd/NAME`.
     #[schemars(regex(pattern = r"^(namespace/.|crd/.|key=.|prefix=)"), length(max = 4096))]
     pub what: String,
     /// The moment whose values come back: a revision in quotes, or with `spec.history` a time such as
@@ -88,27 +88,27 @@ pub struct UndoTask {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = MOMENT_PATTERN), length(max = 64))]
     pub at: Option<String>,
-    /// Also change and delete keys, so that all are as at that moment. False: only missing keys are written.
+    /// Also change and delete keys, so that all match that moment. False: only missing keys are written.
     #[serde(default)]
     pub exact: bool,
     /// Write no key, and only put the plan into `status.undo`.
     #[serde(default)]
     pub dry_run: bool,
-    /// `status.undo.plannedAt` of a dry run. `exact` then leaves the keys alone that clients have written since. Absent: the
-    /// task makes its own plan.
+    /// Set this to `status.undo.plannedAt` of a dry run, so that `exact` does not change or delete keys that clients have
+    /// written since then. Absent: only keys that are written while the task runs are protected.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1))]
     pub planned_at: Option<i64>,
-    /// Kinds of Kubernetes that come back although controllers make them anew, such as `pods`.
+    /// Kubernetes resources to restore even though controllers recreate them, such as `pods`.
     #[serde(default)]
     #[schemars(length(max = 32), inner(length(min = 1, max = 253)))]
     pub with: Vec<String>,
-    /// Kinds of Kubernetes that do not come back, such as `jobs`.
+    /// Kubernetes resources to leave out, such as `jobs`.
     #[serde(default)]
     #[schemars(length(max = 32), inner(length(min = 1, max = 253)))]
     pub without: Vec<String>,
-    /// Write encrypted values of Kubernetes even if no current value has their encryption key. An API server without that
-    /// key cannot list their kind any more.
+    /// Write encrypted Kubernetes objects even if no current value uses their encryption key. An API server without that key
+    /// can no longer list their resource.
     #[serde(default)]
     pub trust_encryption_keys: bool,
 }

@@ -11,28 +11,28 @@ use crate::job::JobState;
 use crate::observation::HistoryReport;
 use crate::step::Context;
 
-/// How late an upload may be before the condition reports it.
+/// How far the history may lag, beyond its interval, before the condition reports it.
 const BEHIND_AFTER: Duration = Duration::from_secs(60);
 /// How long the condition reports a hole.
 const HOLE_WARNING: Duration = Duration::from_secs(24 * 3600);
 const HOLE_CAUSES: &str =
     "changes were compacted before they were stored, or the cluster was restored";
-/// Time between two test restores that succeed. One that fails is repeated when Kubernetes has removed its Job.
+/// Time between successful test restores. A failed one is repeated once Kubernetes has removed its Job.
 const TRIAL_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
-/// Returns the response of the Pod that has stored most. `None`: no Pod reports a moment that can be restored.
+/// Returns the report of the Pod with the least lag. `None`: no Pod reports a moment that can be restored.
 fn best_report<'a>(context: &Context<'a>) -> Option<&'a HistoryReport> {
     let reports = context.seen.history.reports.iter();
     let usable = reports.filter(|report| report.from.is_some() && report.until.is_some());
     usable.min_by(|a, b| a.lag_seconds.total_cmp(&b.lag_seconds))
 }
 
-/// Whether members should serve: without them, the history cannot go on.
+/// Whether the history should be advancing: the cluster is formed and not hibernated.
 fn should_go_on(context: &Context<'_>) -> bool {
     !context.spec.hibernated && context.identity.cluster_id.is_some()
 }
 
-/// Whether a Pod reports that the store has the changes of a moment ago.
+/// Whether a Pod reports that the history in the store is up to date.
 pub(crate) fn is_current(context: &Context<'_>) -> bool {
     let interval = context.spec.history.as_ref().and_then(|history| history.interval.parse());
     let limit = BEHIND_AFTER + interval.unwrap_or_default();
@@ -102,7 +102,7 @@ fn is_behind(context: &Context<'_>, status: &HistoryStatus) -> bool {
     let mut conditions = context.seen.previous.conditions.iter();
     let was_behind = conditions.any(|condition| condition.reason == reasons::HISTORY_BEHIND);
     match &status.unknown_since {
-        // A Pod that restarts has a minute, but cures nothing.
+        // A restarting Pod has a minute to report again. If the history was already behind, it stays so until then.
         Some(since) => was_behind || context.is_older(since.0, BEHIND_AFTER),
         None => should_go_on(context) && !is_current(context),
     }

@@ -9,9 +9,10 @@ use crate::jobs::{JobMaker, JobOwner};
 use crate::pod::{Access, SCRATCH_FOLDER};
 use crate::shared::allowed_clients;
 
-/// Time after which a Pod leaves a lost node. With Kubernetes' five minutes, a kube-apiserver would compact changes meanwhile.
+/// Time until a Pod is evicted from a lost node. With the default of five minutes, kube-apiserver would compact unsaved
+/// changes.
 const LOST_NODE_SECONDS: i64 = 30;
-/// An undo that has not ended by then is given up: it must not begin long after it was asked for.
+/// Deadline of an undo's Job, so that it cannot start long after it was requested.
 const UNDO_DEADLINE_SECONDS: i64 = 3600;
 /// Annotation on the Pods that keep the history: hash of their Secrets, which they read only at their start.
 const SECRETS_ANNOTATION: &str = "metastore.io/secrets-hash";
@@ -80,14 +81,14 @@ impl JobMaker<'_> {
     }
 }
 
-/// Returns the access of `metastore-history` to the cluster, and under `flag` to its history, if it has one.
+/// Returns the access of `metastore-history` to the cluster and to its history, if any. `flag` passes the history's location.
 fn access(cluster: &Cluster<'_>, flag: &str, uses_tls: bool) -> Access {
     let store = cluster.spec.history.as_ref().map(|history| &history.store);
     let mut access = Access::new(&cluster.job_pods(), store);
     if let Some(store) = store {
         access.add_history(flag, store, &format!("{}/{}", cluster.namespace, cluster.name));
     }
-    // The Service: the names of members change.
+    // Connects through the Service, because the names of members change.
     let endpoint = cluster.service_url(uses_tls);
     access.add_cluster(cluster, &endpoint);
     access.set("ETCDCTL_ENDPOINTS", &endpoint);
@@ -103,7 +104,7 @@ fn access(cluster: &Cluster<'_>, flag: &str, uses_tls: bool) -> Access {
     access
 }
 
-/// Gives the labels or the selector of members the component of the history.
+/// Sets the component label to that of the history, in a copy of the members' labels or selector.
 fn of_history(mut labels: Value) -> Value {
     labels["app.kubernetes.io/component"] = json!(names::HISTORY);
     labels
@@ -148,7 +149,7 @@ fn deployment(
     let selector = json!({"matchLabels": of_history(cluster.selector())});
     let mut template = access.into_template(&pods, cluster.platform, &labels, container);
     template["metadata"]["annotations"][SECRETS_ANNOTATION] = json!(secrets_hash);
-    // Before those of the spec: the first toleration that fits a taint counts.
+    // These come before the spec's tolerations, because the first toleration that matches a taint applies.
     let lost_node = ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"].map(|key| {
         json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": LOST_NODE_SECONDS})
     });
@@ -175,7 +176,7 @@ fn deployment(
     })
 }
 
-/// Opens the port with the status to the Pods that reach the members, the operator among them.
+/// Opens the status port to the Pods that may reach the members, including the operator.
 fn network_policy(cluster: &Cluster<'_>) -> Value {
     let mut rule = json!({"ports": [{"port": names::METRICS_PORT, "protocol": "TCP"}]});
     if let Some(clients) = allowed_clients(cluster) {

@@ -1,4 +1,4 @@
-//! The rare work on a history: takes snapshots, joins small files, and deletes old ones.
+//! Periodic maintenance of a history: takes snapshots, joins small files, and deletes old ones.
 
 use std::fs::File;
 use std::time::Duration;
@@ -20,18 +20,18 @@ use crate::timeline::Timeline;
 
 /// A joined file ends at this size, before compression.
 const JOINED_BYTES: usize = 64 << 20;
-/// A snapshot is due when the changes after the last one are so many times as large.
+/// A snapshot is due when the changes since the last one reach this multiple of its size.
 const CHANGES_PER_SNAPSHOT: u64 = 4;
-/// With any change, a snapshot is due after so many intervals of joining: a day.
+/// If anything has changed, a snapshot is due after this many join intervals: a day by default.
 const JOINS_PER_SNAPSHOT: u32 = 24;
-/// A spare leaves a snapshot to the other keeper for so many intervals: ten minutes.
+/// A spare waits this many intervals for the other keeper to take a due snapshot: ten minutes by default.
 const SPARE_INTERVALS: u32 = 120;
 const TICK: Duration = Duration::from_millis(500);
 
 const SNAPSHOT: &str = "keep a snapshot";
 const TIDY: &str = "join and delete files";
 
-/// Does this work for ever.
+/// Runs the maintenance loop. Never returns.
 pub async fn run(keeper: &Keeper) {
     let intervals_ms = |count: u32| milliseconds(keeper.interval * count);
     let mut listed: Option<(Timeline, u64)> = None;
@@ -88,7 +88,7 @@ pub async fn run(keeper: &Keeper) {
         };
         let error = snapshot.await.err();
         keeper.report(SNAPSHOT, error.as_ref());
-        // A snapshot that fails at its end has cost the cluster as much as a whole one.
+        // Backs off, because a failed snapshot can cost the cluster as much as a successful one.
         failures = if error.is_some() { failures + 1 } else { 0 };
         let pause = if failures > 0 { 1 << failures.min(7) } else { SEEN_INTERVALS };
         next_check_ms = now_ms() + intervals_ms(pause);
@@ -120,7 +120,7 @@ async fn list(keeper: &Keeper, number: u32) -> anyhow::Result<(Timeline, u64)> {
     ))
 }
 
-/// `newer_bytes` are the changes that were uploaded after the timeline was listed.
+/// Whether a snapshot is due. `newer_bytes` is the size of the changes that were uploaded after the timeline was listed.
 fn is_snapshot_due(
     keeper: &Keeper,
     timeline: &Timeline,
@@ -132,7 +132,8 @@ fn is_snapshot_due(
     let later = timeline.changes.iter().filter(|file| file.first_revision > last.revision);
     let bytes = later.map(|file| file.bytes).sum::<u64>() + newer_bytes;
     let joins = if bytes >= last.bytes * CHANGES_PER_SNAPSHOT { 1 } else { JOINS_PER_SNAPSHOT };
-    // Only a snapshot has the hashes of passwords. After a change of keys, the old ones must not be needed for ever.
+    // A change of users needs a snapshot, because only snapshots contain them. So does a change of age keys, so that the old keys
+    // can be retired.
     last.access_version != access_version
         || revision > last.revision
             && now_ms() - last.time_ms >= milliseconds(keeper.join_interval * joins)
@@ -148,10 +149,11 @@ async fn take_snapshot(
     let file = scratch_file(&spool.folder)?;
     cluster.save_snapshot(&file).await?;
     let time_ms = now_ms();
-    // A snapshot is newer than any revision that was asked for before it, so only the file has its revision.
+    // The cluster's revision can advance before the snapshot begins, so the revision is read from the file.
     let revision = tokio::task::block_in_place(|| Snapshot::open(&path_of(&file)))?.revision;
     ensure!(revision >= oldest_revision, "the member is behind the start of the timeline");
-    // The cluster may have been restored. While the bucket is away, only the waiting files have a revision that is not compacted.
+    // The cluster may have been restored. This check also fails if the bucket was unreachable for so long that its end is
+    // compacted.
     let stored = keeper.progress.lock().stored.filter(|(number, _)| *number == timeline);
     let is_same_history = match stored {
         Some((_, end)) => cluster.has_position(end.position).await?,
@@ -170,10 +172,10 @@ async fn take_snapshot(
     Ok(())
 }
 
-/// Joins the small files of all timelines, and deletes the files that no moment of the retention needs.
+/// Joins the small files of all timelines, and deletes the files that the retention period no longer needs.
 async fn tidy(keeper: &Keeper) -> anyhow::Result<()> {
     let timelines = Timeline::all(&keeper.bucket).await?;
-    // A spare looks for the newest files by their names.
+    // The newest small files are not joined yet, because a spare fetches them by name.
     let before_ms =
         now_ms() - milliseconds((keeper.interval * 2 * GONE_INTERVALS).min(keeper.join_interval));
     let mut joined = Ok(());
@@ -185,7 +187,7 @@ async fn tidy(keeper: &Keeper) -> anyhow::Result<()> {
     joined
 }
 
-/// Deletes files, the earlier ones first. With Object Lock that fails, and is tried again in an hour.
+/// Deletes files, step by step. Under S3 Object Lock that fails, and is retried after the join interval.
 async fn delete(bucket: &Bucket, steps: Vec<Vec<String>>) -> anyhow::Result<()> {
     for names in steps {
         let deletions = stream::iter(names).map(|name| async move { bucket.delete(&name).await });
@@ -203,7 +205,7 @@ async fn join(timeline: &Timeline, before_ms: i64) -> anyhow::Result<()> {
         .filter(|file| !file.is_joined)
         .take_while(|file| file.written_ms < before_ms)
         .collect();
-    // The revision before the last joined file, and its last one.
+    // The revision just before the last joined file, and that file's last revision.
     let (mut start, mut end) = (0, 0);
     if let Some(last) = timeline.changes.iter().rfind(|file| file.is_joined && !small.is_empty())
         && let Some(last) = readable(bucket, &last.name).await?
@@ -213,7 +215,7 @@ async fn join(timeline: &Timeline, before_ms: i64) -> anyhow::Result<()> {
     let (mut joined, mut bytes, mut names): (Option<History>, _, _) = (None, 0, Vec::new());
     for file in small {
         let Some(mut history) = readable(bucket, &file.name).await? else { continue };
-        // It may fill a gap between joined files, and then stays until the retention ends.
+        // An earlier file may fill a gap between joined files, so it stays until the retention ends.
         let is_covered = history.follows.revision >= start;
         if history.last_revision() > end {
             if history.follows.revision > end {
@@ -264,7 +266,7 @@ async fn replace(
     delete(bucket, vec![names]).await
 }
 
-/// Returns the names of the files that no moment after a time needs, in steps. After each step the rest is a valid history.
+/// Returns the files that are not needed to restore any moment after `cutoff_ms`, in steps. Each step leaves a valid history.
 fn expired(timelines: &[Timeline], cutoff_ms: i64) -> Vec<Vec<String>> {
     let mut steps = Vec::new();
     for (position, timeline) in timelines.iter().enumerate() {
@@ -275,7 +277,7 @@ fn expired(timelines: &[Timeline], cutoff_ms: i64) -> Vec<Vec<String>> {
         let (old_snapshots, old_changes) =
             match snapshots.iter().rposition(|file| file.time_ms <= cutoff_ms) {
                 _ if is_over => (snapshots.len(), changes.len()),
-                // A file ends where the next one begins. A small file inside a joined one does not end that.
+                // Only files before a joined file are deleted: a later small file may just repeat a part of the joined one.
                 Some(base) => {
                     let is_before = |file: &&crate::bucket::ChangeFile| {
                         file.first_revision <= snapshots[base].revision + 1

@@ -23,7 +23,7 @@ pub struct Keeper {
     pub spool: Spool,
     /// Time between two files.
     pub interval: Duration,
-    /// Time between two joins of small files, and the least time between two snapshots for many changes.
+    /// Time between two joins of small files. Also the minimum time between two snapshots that are due to changes.
     pub join_interval: Duration,
     pub retention: Duration,
     pub kubernetes_prefix: String,
@@ -36,15 +36,15 @@ pub struct Keeper {
 pub struct Progress {
     /// The newest timeline and its end, once it has this cluster's changes.
     pub stored: Option<(u32, End)>,
-    /// The time up to which the bucket itself says that it has every change. That of `stored` can be later.
+    /// The history is complete up to this time, according to the uploaded files. The time in `stored` can be later.
     pub uploaded_ms: i64,
     /// Whether another keeper has written the last file.
     pub is_spare: bool,
-    /// Of all files of changes that this process has written.
+    /// Total size of the files of changes that this process has written.
     pub uploaded_bytes: u64,
-    /// By this process. After its bucket was emptied, a new one can have the number of the old one.
+    /// Timelines that this process has begun. Their numbers are not enough: after the bucket is emptied, a number is used again.
     pub timelines_begun: u32,
-    /// From the last list of the bucket.
+    /// The status from the last listing of the bucket.
     pub listed: Status,
     /// The present fault of each task.
     errors: BTreeMap<&'static str, String>,
@@ -60,7 +60,7 @@ impl Keeper {
         }
     }
 
-    /// Notes how a task's attempt has ended, and logs it if the last one ended differently. `task` completes "cannot …".
+    /// Records the outcome of a task's attempt, and logs it if it differs from the last one. `task` completes "cannot …".
     pub fn report(&self, task: &'static str, error: Option<&anyhow::Error>) {
         let errors = &mut self.progress.lock().errors;
         match error {

@@ -18,15 +18,16 @@ use crate::format::{Changes, Event, History, Lease};
 use crate::text::{later, milliseconds, now_ms};
 use crate::timeline::End;
 
-/// A file ends early at this size.
+/// A file is closed before its interval ends if it reaches this size.
 const FILE_BYTES: usize = 16 << 20;
-/// How often the keeper asks for the newest revision, and how many responses it keeps while its watch is behind.
+/// How often the keeper polls the newest revision, and how many results it holds while its watch lags.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const POLLS_MAX: usize = 3600;
-/// How long a watch may send nothing although the cluster has changes. It doubles, because a large revision can take longer.
+/// How long a watch may be silent although the cluster has changes. It doubles after each timeout: a large revision can take
+/// longer.
 const SILENCE: Duration = Duration::from_secs(15);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// How long a file waits for the times to live of its leases, and how many of them the keeper remembers.
+/// Timeout for reading the times to live of a file's leases, and the maximum number that the keeper caches.
 const LEASES_TIMEOUT: Duration = Duration::from_secs(2);
 const LEASES_MAX: usize = 100_000;
 
@@ -63,7 +64,8 @@ struct Recorder<'a> {
 }
 
 impl Recorder<'_> {
-    /// Sends the file on, and begins the next one. While the spool is full this waits, and the member holds the changes back.
+    /// Passes the file to the spool, and begins the next one. While the spool is full this blocks, and the member holds the changes
+    /// back.
     async fn end_file(&mut self) {
         if let (Ok(room), Some(file)) = (self.files.reserve().await, &mut self.file) {
             let next = History {
@@ -105,7 +107,7 @@ impl Recorder<'_> {
             sleep(POLL_INTERVAL.min(*interval)).await;
             (now_ms(), cluster.header(&all).await)
         }));
-        // Each is a time, and a revision that had every change up to it.
+        // Polls that the watch has not caught up with: the time of each, and the cluster's revision then.
         let mut unconfirmed: VecDeque<(i64, i64, Instant)> = VecDeque::new();
         let mut polled_revision = start.revision;
         let mut ticks = tokio::time::interval_at(Instant::now() + *interval, *interval);
@@ -144,7 +146,8 @@ impl Recorder<'_> {
                     self.keeper.report(WATCH, None);
                 }
                 _ = ticks.tick() => {
-                    // An empty file moves the end of the history: once after the last change, and then rarely.
+                    // An empty file advances the history's end time. One is written after the last change, then every
+                    // `SEEN_INTERVALS`.
                     is_due = self.bytes > 0 || idle_ticks % SEEN_INTERVALS == 1;
                     idle_ticks += 1;
                 }
@@ -193,7 +196,7 @@ async fn write_files(keeper: &Keeper, mut queue: mpsc::Receiver<History>) {
     }
 }
 
-/// Returns the leases that a file names, as far as the cluster reports them in time. `ttls` has those of earlier files.
+/// Returns the leases of a file's events, without those whose lookup fails or times out. `ttls` caches them between files.
 async fn leases(
     keeper: &Keeper,
     file: &History,

@@ -23,11 +23,11 @@ use crate::timeline::Timeline;
 use crate::{text, undo};
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
-/// How often the keeper asks for the members, and tries an etcd again: a MetaStore may have taken its place.
+/// How often the keeper lists the members, and retries an endpoint that was etcd: a MetaStore may have replaced it.
 const MEMBERS_INTERVAL: Duration = Duration::from_secs(60);
-/// How long a lookup may read the bucket. A person waits for it.
+/// Timeout of a lookup in the bucket. It is short, because a user of the web UI is waiting.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
-/// Limits of a response. The first version may be larger.
+/// Limits of a response. The first version is returned even if it exceeds the size limit.
 const VERSIONS_MAX: usize = 13;
 const VERSIONS_BYTES_MAX: usize = 1 << 20;
 
@@ -36,7 +36,8 @@ pub async fn run(keeper: &Keeper, endpoints: &[String], options: &DialOptions) {
     let members = async || {
         let list: MemberListResponse =
             keeper.cluster.ask(&rpc::MEMBER_LIST, &MemberListRequest::default()).await.ok()?;
-        // A member's `localhost` may be another server on this machine, and the user has chosen between TLS and plain text.
+        // Without TLS, credentials must not go to a member's `localhost` URL, which may be another server on this machine. If the
+        // user chose TLS, plain-text URLs are skipped.
         let has_tls = options.tls.is_some()
             || endpoints.iter().any(|endpoint| endpoint.starts_with("https://"));
         let is_local = |url: &str| {
@@ -161,14 +162,14 @@ async fn look_up(keeper: &Keeper, lookup: &Lookup) -> anyhow::Result<ReportReque
     let outcome = timeout(LOOKUP_TIMEOUT, search)
         .await
         .context("the search takes too long here; use metastore-history log");
-    // The versions that were found in time are right.
+    // After an error or a timeout, the versions found so far are still returned.
     if report.versions.is_empty() {
         outcome??;
     }
     Ok(report)
 }
 
-/// Adds the versions before one. Each event has the version before it, which names the revision of the next event to read.
+/// Appends a key's versions before `lookup.before_revision`. Each event contains the previous version, whose revision is read next.
 async fn versions(
     timeline: &Timeline,
     lookup: &Lookup,

@@ -1,6 +1,7 @@
 //! The folder in which files of changes wait for their upload, compressed and encrypted as in the bucket.
 //!
-//! Nothing here is synced: after a crash the keeper gets the changes of a damaged file from the cluster again, or names a hole.
+//! Nothing here is synced to disk: after a crash the keeper reads a damaged file's changes from the cluster again, or reports a
+//! hole.
 
 use std::collections::VecDeque;
 use std::fs::{self, DirBuilder, File};
@@ -26,7 +27,7 @@ pub struct Waiting {
 /// The queue of waiting files.
 pub struct Spool {
     pub folder: PathBuf,
-    /// Tells keepers apart, and stays when one starts again.
+    /// Identifies this keeper, also across restarts.
     pub id: u32,
     bytes_max: u64,
     files: Mutex<VecDeque<Waiting>>,
@@ -114,7 +115,7 @@ impl Spool {
     /// Removes the oldest file. Returns whether there was one.
     pub fn pop(&self) -> bool {
         let mut files = self.files.lock();
-        // A file that stays is uploaded again after a restart, which does no harm.
+        // If the removal fails, the file is uploaded again after a restart, which does no harm.
         files.pop_front().map(|file| fs::remove_file(self.folder.join(file.name))).is_some()
     }
 }

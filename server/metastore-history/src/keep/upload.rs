@@ -1,7 +1,7 @@
-//! Moves the waiting files into the bucket, in their order, and decides whether they continue its newest timeline.
+//! Moves the spooled files into the bucket in order, and decides whether they continue its newest timeline.
 //!
-//! A file's name is its first revision, and the store gives a name only once. So two keepers need no election: the one that finds
-//! a name taken is the spare, and waits before it writes.
+//! A file is named after its first revision, and the object store refuses to create a name twice. So two keepers need no election:
+//! the one that finds a name taken becomes the spare, and waits before it writes.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::format::{History, Position};
 use crate::text::{later, milliseconds, now_ms};
 use crate::timeline::{Damage, End, Timeline};
 
-/// A spare writes a file only when it has waited for this many intervals.
+/// A spare uploads a file only after the file has been in the spool for this many intervals.
 const SPARE_INTERVALS: u32 = 3;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
@@ -40,7 +40,8 @@ pub struct Uploader<'a> {
     other: Option<History>,
     /// `None`: the bucket must be listed.
     newest: Option<Newest>,
-    /// When the last file was done. A keeper that has slept lists the bucket again: the files behind its end may have been joined.
+    /// When the last file was processed. After a long pause the keeper lists the bucket again: another one may have added and
+    /// joined files.
     done_ms: i64,
     seen_ms: i64,
     refuses_taken_names: Option<bool>,
@@ -70,7 +71,7 @@ impl<'a> Uploader<'a> {
     async fn list(&mut self) -> anyhow::Result<Newest> {
         let bucket = &self.keeper.bucket;
         let mut numbers = bucket.timeline_numbers().await?;
-        // On a disk, the folder of another keeper's new timeline is there before its first file.
+        // On a file system, the folder of another keeper's new timeline exists before its first file does.
         let (number, timeline) = loop {
             let Some(number) = numbers.pop() else { break (0, None) };
             let has_begun = bucket.fetch(&format!("{number:06}/timeline.json")).await?.is_some();
@@ -81,7 +82,7 @@ impl<'a> Uploader<'a> {
         };
         let end = match (bucket.begin(number).await?, timeline) {
             (Some(_), Some(timeline)) => match timeline.end().await? {
-                // Its name is taken. Missing files can be written again.
+                // A damaged file cannot be replaced, because its name is taken. A missing file can be written again.
                 (_, Some(damage @ Damage::Unreadable { .. })) => Err(damage.to_string()),
                 (end, _) => Ok(end),
             },
@@ -92,8 +93,8 @@ impl<'a> Uploader<'a> {
         Ok(self.newest.insert(Newest { number, end }).clone())
     }
 
-    /// Uploads files until one does not continue the bucket although the cluster does. Returns the end from which the changes
-    /// must be recorded again.
+    /// Uploads files. Returns only if the next file does not follow the end of the history in the bucket, and the cluster still has
+    /// that end. The caller must then record again from the returned end.
     pub async fn run(&mut self) -> End {
         let Keeper { spool, bucket, interval, .. } = self.keeper;
         let mut pause = RETRY_PAUSE;
@@ -106,7 +107,7 @@ impl<'a> Uploader<'a> {
                     let stored = waiting.name.ends_with(&bucket.extension()).then_some(stored);
                     self.upload(file, stored, waiting.written).await
                 }
-                // With the right key it is still good.
+                // Skips a damaged file, but not one that is encrypted with another key: the right key can still read it.
                 Err(error)
                     if error.is::<Unreadable>() && !error.to_string().contains(OTHER_KEY) =>
                 {
@@ -131,15 +132,15 @@ impl<'a> Uploader<'a> {
         }
     }
 
-    /// Leaves the other keeper the time to upload the changes of a file that was written to the spool at that moment.
+    /// If this keeper is the spare, waits so that the other one can first upload the changes that were spooled at `written`.
     async fn wait_if_spare(&self, written: Instant) {
         if self.keeper.progress.lock().is_spare {
             sleep_until(written + self.keeper.interval * SPARE_INTERVALS).await;
         }
     }
 
-    /// Makes sure that the bucket has the changes of a file; `stored` is its encoded form. Returns an end if the changes after it
-    /// must be recorded again.
+    /// Makes sure that the bucket has the changes of a file; `stored` is its encoded form. Returns the end of the history in the
+    /// bucket if the caller must record again from there.
     async fn upload(
         &mut self,
         mut file: History,
@@ -157,7 +158,7 @@ impl<'a> Uploader<'a> {
                 None => self.list().await?,
             };
             if !self.refuses_taken_names().await? {
-                self.ensure_alone(number, "the store ignores If-None-Match, so only one may")
+                self.ensure_alone(number, "the store ignores If-None-Match; run only one keeper")
                     .await?;
             }
             if let Ok(end) = end {
@@ -174,7 +175,7 @@ impl<'a> Uploader<'a> {
                     let stored = stored.take().map_or_else(|| bucket.encode(&file), Ok)?;
                     let end = self.write(number, &file, stored).await?;
                     self.newest = Some(Newest { number, end: Ok(end) });
-                    // If the other keeper's file was there, its next one has the rest.
+                    // If the other keeper wrote this name first, its next file will have the remaining changes.
                     self.wait_if_spare(written).await;
                     continue;
                 }
@@ -229,7 +230,7 @@ impl<'a> Uploader<'a> {
         Ok(kept(&self.other) == Some(position))
     }
 
-    /// Writes a file behind the end of a timeline, unless another keeper has written one there. Returns the new end.
+    /// Appends a file to a timeline, unless another keeper has already written one with that name. Returns the new end.
     async fn write(&mut self, timeline: u32, file: &History, stored: Bytes) -> anyhow::Result<End> {
         let Keeper { bucket, progress, .. } = self.keeper;
         let name = bucket.changes_name(timeline, false, file.follows.revision + 1);
@@ -240,7 +241,7 @@ impl<'a> Uploader<'a> {
                 bucket.fetch(&name).await?.with_context(|| format!("{name} is being written"))?,
             );
         }
-        // The response to an upload can be lost, and the file is then this keeper's own.
+        // An identical file is this keeper's own: the response to its upload was lost.
         let other = found
             .filter(|found| *found != stored)
             .map(|found| bucket.decode(&name, &found))
@@ -265,7 +266,7 @@ impl<'a> Uploader<'a> {
         Ok(end)
     }
 
-    /// Publishes the end, and writes it into `seen.json` now and then.
+    /// Stores the end in the keeper's progress, and periodically in `seen.json`.
     async fn note_stored(&mut self, timeline: u32, end: End, is_idle: bool) -> anyhow::Result<()> {
         if is_idle || now_ms() - self.seen_ms >= self.intervals_ms(SEEN_INTERVALS) {
             let Keeper { bucket, spool, .. } = self.keeper;
@@ -312,13 +313,13 @@ impl<'a> Uploader<'a> {
             && now_ms() < seen.expires_ms
         {
             bail!(
-                "the changes wait on disk, because another keeper has written here a moment ago: {problem}"
+                "another keeper recently wrote to this location, so the changes stay in the spool: {problem}"
             );
         }
         Ok(())
     }
 
-    /// Returns why a file does not continue an end, which the cluster does not have either.
+    /// Returns the reason for a hole: why neither the file nor the cluster continues the history from `end`.
     async fn reason(&self, end: End, file: &History) -> anyhow::Result<String> {
         let (kept, next) = (end.position, file.follows);
         let is_compacted =
@@ -336,7 +337,7 @@ impl<'a> Uploader<'a> {
             )
         } else {
             format!(
-                "the cluster was restored: it no longer has revision {} as it was kept",
+                "the cluster was restored: its revision {} is missing or differs from the kept one",
                 kept.revision
             )
         })

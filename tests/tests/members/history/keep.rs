@@ -382,7 +382,7 @@ async fn a_restored_cluster_begins_a_timeline_also_with_the_same_id_and_revision
         setup.client = setup.member.client();
         assert_eq!(setup.put("a", "second life").await, revision);
         keeper.signal(Signal::CONT);
-        keeper.until_logged("the cluster was restored: it no longer has revision").await;
+        keeper.until_logged("the cluster was restored: its revision").await;
         setup.until_kept(revision).await;
 
         setup.put("a", "present").await;

@@ -99,7 +99,7 @@ async fn a_namespace_comes_back_with_owners_first_and_without_orphans() {
         );
         assert_has(&text, "ConfigMap of-pod, ConfigMap of-orphan: their owners are gone");
         assert_has(&text, "Thing thing: their definitions are gone");
-        assert_has(&text, "Pod bare: no controller makes them anew");
+        assert_has(&text, "Pod bare: no controller recreates them");
         assert_has(&text, "ConfigMap leaving: they were being deleted");
         assert_has(&text, "nothing is missing");
         let first = setup.written("namespaces/shop").await.unwrap();
@@ -139,7 +139,7 @@ async fn new_objects_win_and_those_that_are_deleted_again_are_repaired() {
             tokio::task::block_in_place(|| undo.wait_with_output()).unwrap().stdout,
         )
         .unwrap();
-        assert_has(&text, "Deployment remade: other objects have their names now");
+        assert_has(&text, "Deployment remade: other objects with the same names exist now");
         assert_has(&text, "ReplicaSet remade-1: their owners are gone");
         assert_has(&text, "repair     1  ReplicaSet kept-1");
         assert_eq!(setup.written("deployments/shop/remade").await, Some(remade));

@@ -11,7 +11,7 @@ use crate::job::{JobReport, JobState};
 use crate::observation::TaskObservation;
 use crate::step::{Context, Step};
 
-/// How long an undo may wait for its start. Later, the cluster has other data than its owner had in mind.
+/// How long an undo may wait to start. After that, the data may no longer be what the user expected.
 const START_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Does one step of an undo. The end of its Job wakes the operator.
