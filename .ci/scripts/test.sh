@@ -69,7 +69,7 @@ own)
     [ "${2:-}" != --install ] || install_meanwhile
     step "compiling" compile
     step "running the tests" run_own
-    # What failed to install is tried again by the next step, which says so.
+    # The next step retries a failed installation, and reports that.
     [ -z "$installing" ] || step "waiting for programs of others" wait "$installing" || true
     ;;
 others)

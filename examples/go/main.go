@@ -45,7 +45,7 @@ func main() {
 		check(err)
 		return answer.Succeeded
 	}
-	// The second time somebody, we, has changed it.
+	// The second call fails, because the first one has changed the key.
 	if !change() || change() {
 		log.Fatal("the comparison is wrong")
 	}

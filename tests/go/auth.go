@@ -142,7 +142,7 @@ func relogin(ctx context.Context, c *check) {
 			attempt, cancel := context.WithTimeout(ctx, time.Second)
 			_, err = root.Put(attempt, c.prefix+"a", "again")
 			cancel()
-			// A member that restarts may be away; it must never say that the client is nobody.
+			// A restarting member may be unreachable, but must never treat the client as unauthenticated.
 			if errors.Is(err, rpctypes.ErrUserEmpty) || errors.Is(err, rpctypes.ErrInvalidAuthToken) {
 				fail("put while members restart: %v", err)
 			}

@@ -39,7 +39,7 @@ func leases(ctx context.Context, c *check) {
 	c.ok("time to live of a revoked lease", err)
 	c.equal("TTL of a revoked lease", left.TTL, -1)
 
-	// A lease that nobody renews ends: its keys go in one revision.
+	// A lease that is not renewed expires, and its keys are deleted in one revision.
 	short, err := c.client.Grant(ctx, 2)
 	c.ok("grant", err)
 	watch := c.client.Watch(ctx, c.prefix, clientv3.WithPrefix(), clientv3.WithFilterPut())

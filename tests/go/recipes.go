@@ -71,7 +71,7 @@ func queues(c *check) {
 		c.ok("dequeue", err)
 		c.equal("first in, first out", value, number)
 	}
-	// Whoever takes from an empty queue waits, and nothing is taken twice.
+	// A client that dequeues from an empty queue waits, and no item is dequeued twice.
 	var lock sync.Mutex
 	taken := map[string]int{}
 	var group sync.WaitGroup

@@ -5,7 +5,7 @@
 RANDOM=${SEED:=$RANDOM}
 say "${MINUTES:=60} minutes of misbehaviour with SEED=$SEED"
 
-# What the owner wants.
+# Applies the cluster's desired spec.
 wanted() {
     kubectl apply -f - <<YAML
 apiVersion: metastore.io/v1alpha1

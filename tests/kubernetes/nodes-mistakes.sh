@@ -52,7 +52,7 @@ kill_operators() {
         grep --line-buffered -vE '"resource":"(leases|events)"|dryRun=' |
         while read -r line; do
             kill_operator
-            # What it wrote meanwhile has been its end already.
+            # Skips the operator's other writes up to now: this kill covers them, too.
             while read -r -t 0.01 _; do :; done
             echo "killed after $(sed 's/.*"requestURI":"\([^?"]*\).*"verb":"\([a-z]*\)".*/\2 \1/' <<<"$line")" >>"$work/kills"
         done

@@ -21,7 +21,7 @@ bin=$cache/bin
 program_sources=$here/../go
 example_sources=$here/../../examples/go
 
-# What is installed depends on this script and on our Go programs, and on nothing else.
+# The installation depends on this script and on our Go programs, and on nothing else.
 wanted=$(cat "$here/install.sh" "$program_sources"/*.go "$program_sources"/go.mod "$example_sources"/* | cksum)
 own=$cache/tests-${wanted// /-}
 if [[ -f $own/.installed ]]; then

@@ -110,7 +110,7 @@ cluster() {
 id_of() { ctl member list | awk -F', ' -v url="$(peer "$1")" '$4 == url { print $1 }'; }
 
 # ---------------------------------------------------------------------------------------------
-# What clients do
+# Client requests
 
 fill() {
   local number

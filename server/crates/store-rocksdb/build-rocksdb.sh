@@ -11,7 +11,7 @@
 # target/ serves every checkout and survives `cargo clean`. Without it a plain `cargo build` still works; it is
 # only slow.
 #
-# What saves the time:
+# These measures save the time:
 #   - A few large units instead of 343 files: most of the time went into reading the same headers.
 #   - clang is a quarter faster than g++ here. bindgen needs its library anyway.
 #   - `rarely_run` names code that reads and writes do not pass. It is never optimised.
@@ -119,7 +119,7 @@ x86_64) flags+=(-msse4.2 -mpclmul) ;;
 aarch64) flags+=(-march=armv8-a+crc+crypto) ;;
 esac
 
-# What decides about the bytes of the library: sources, flags and compiler.
+# The cache key covers all inputs of the library: sources, flags and compiler.
 key=$(printf '%s\n' "$level" "$version" "$(locked_version lz4-sys)" \
     "$architecture" "$compiler" "$units" "$never_called" "$rarely_run" "${flags[@]}" | sha256sum | cut -c1-12)
 target=$cache/rocksdb-${version%%+*}-$key
