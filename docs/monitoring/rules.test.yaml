@@ -1,4 +1,4 @@
-# What the alerts say about a cluster of three: `promtool test rules docs/monitoring/rules.test.yaml`.
+# Tests the alerts on a cluster of three: `promtool test rules docs/monitoring/rules.test.yaml`.
 rule_files:
   - rules.yaml
 evaluation_interval: 1m
@@ -24,7 +24,7 @@ tests:
               job: metastore
               instance: c
             exp_annotations:
-              summary: c does not answer Prometheus.
+              summary: c does not respond to Prometheus.
               description: The cluster works while a quorum of its members runs. Start this one again before another one fails.
               runbook: docs/runbooks.md#members-down
       - eval_time: 30m
@@ -37,7 +37,7 @@ tests:
               severity: critical
               job: metastore
             exp_annotations:
-              summary: "Members of metastore that answer Prometheus: 1."
+              summary: "Members of metastore that respond to Prometheus: 1."
               description: "Without a quorum, the cluster refuses writes and linearizable reads."
               runbook: docs/runbooks.md#no-leader
   - name: no leader, while another cluster has one

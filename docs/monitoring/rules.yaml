@@ -11,7 +11,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: '{{ $labels.instance }} does not answer Prometheus.'
+          summary: '{{ $labels.instance }} does not respond to Prometheus.'
           description: 'The cluster works while a quorum of its members runs. Start this one again before another one fails.'
           runbook: docs/runbooks.md#members-down
       - alert: MetaStoreMajorityDown
@@ -20,7 +20,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: 'Members of {{ $labels.job }} that answer Prometheus: {{ $value }}.'
+          summary: 'Members of {{ $labels.job }} that respond to Prometheus: {{ $value }}.'
           description: 'Without a quorum, the cluster refuses writes and linearizable reads.'
           runbook: docs/runbooks.md#no-leader
       - alert: MetaStoreNoLeader

@@ -131,7 +131,7 @@ impl Applier<'_> {
             .find(|(_, answer)| answer.leader_id == answer.member_id)
             .or_else(|| answered().find(|(_, answer)| !answer.is_learner))
             .and_then(|(member, _)| self.seen.clients.get(&member.name))
-            .ok_or_else(|| anyhow!("no member answers"))
+            .ok_or_else(|| anyhow!("no member responds"))
     }
 
     fn client_of(&self, id: u64) -> anyhow::Result<&MemberClient> {
@@ -141,7 +141,7 @@ impl Applier<'_> {
             .iter()
             .find(|member| member.probe.answer().is_some_and(|answer| answer.member_id == id))
             .and_then(|member| self.seen.clients.get(&member.name))
-            .ok_or_else(|| anyhow!("the member {id:x} does not answer"))
+            .ok_or_else(|| anyhow!("the member {id:x} does not respond"))
     }
 
     async fn create_identity(&self, seed: &str, cluster_id: Option<u64>) -> anyhow::Result<()> {

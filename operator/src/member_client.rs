@@ -468,6 +468,6 @@ async fn limited<T>(
 ) -> Result<T, CallError> {
     match tokio::time::timeout(timeout, call).await {
         Ok(answer) => Ok(answer?.into_inner()),
-        Err(_) => Err(CallError::Unknown(format!("no answer within {timeout:?}"))),
+        Err(_) => Err(CallError::Unknown(format!("no response within {timeout:?}"))),
     }
 }

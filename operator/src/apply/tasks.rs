@@ -92,7 +92,7 @@ impl Applier<'_> {
                 let answers = self.seen.observation.answers();
                 // The newest revision that all members have.
                 let revision = answers.map(|answer| answer.revision).min();
-                let revision = revision.ok_or_else(|| anyhow!("no member answers"))?;
+                let revision = revision.ok_or_else(|| anyhow!("no member responds"))?;
                 let call = compare_hashes(self.seen.clients.clone(), revision);
                 let Some(outcome) = self.long_call(&own_name, call).await else {
                     return Ok(false);

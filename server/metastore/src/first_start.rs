@@ -385,7 +385,7 @@ async fn fetch_members(
         .get(CLUSTER_ID_HEADER)
         .and_then(|value| value.to_str().ok())
         .and_then(|text| u64::from_str_radix(text, 16).ok())
-        .ok_or("the answer names no cluster")?;
+        .ok_or("the response has no cluster id")?;
     let members: Vec<HttpMember> =
         serde_json::from_slice(&body).map_err(|error| error.to_string())?;
     if members.is_empty() {
@@ -426,5 +426,5 @@ async fn fetch(
     };
     tokio::time::timeout(MEMBERS_TIMEOUT, exchange)
         .await
-        .map_err(|_| format!("no answer within {MEMBERS_TIMEOUT:?}"))?
+        .map_err(|_| format!("no response within {MEMBERS_TIMEOUT:?}"))?
 }

@@ -275,7 +275,7 @@ async fn the_overview_says_that_members_are_down_and_what_to_do() {
         let page = Page::open(&cluster.members[0].endpoint()).await;
         page.shows("MetaStore runs. Write your first key.").await;
         client.put("busy", "a").await.unwrap();
-        page.shows("All 3 members answer. The cluster survives the loss of 1.").await;
+        page.shows("All 3 members respond. The cluster survives the loss of 1.").await;
         page.shows("leads").await;
         // A measurement is made every five seconds.
         for number in 0..1000 {
@@ -290,17 +290,17 @@ async fn the_overview_says_that_members_are_down_and_what_to_do() {
         let name = cluster.members[1].builder().member_name().to_owned();
         cluster.members[1].kill();
         let killed = std::time::Instant::now();
-        page.shows(&format!("{name} stopped answering at")).await;
+        page.shows(&format!("{name} stopped responding at")).await;
         assert!(killed.elapsed() < deadline(Duration::from_secs(2)), "{:?}", killed.elapsed());
         page.assert_accessible().await;
         page.shows("If one more fails, writes stop.").await;
         page.shows("Start it again on 127.0.0.1").await;
         assert!(page.client.title().await.unwrap().starts_with("1 down"));
         page.click("Maintenance").await;
-        page.shows(&format!("{name} stopped answering at")).await;
+        page.shows(&format!("{name} stopped responding at")).await;
         page.click("See what to do").await;
         cluster.members[2].kill();
-        page.shows("Writes have stopped: 2 of 3 members do not answer.").await;
+        page.shows("Writes have stopped: 2 of 3 members do not respond.").await;
         page.assert_accessible().await;
         page.click("Show how").await;
         page.shows("--force-new-cluster").await;
@@ -389,10 +389,10 @@ async fn the_overview_says_that_its_own_member_hangs() {
         let mut cluster = Cluster::start(Program::MetaStore, 3).await;
         cluster.members[0].client().put("key", "a").await.unwrap();
         let page = Page::open(&cluster.members[0].endpoint()).await;
-        page.shows("All 3 members answer.").await;
+        page.shows("All 3 members respond.").await;
         cluster.members[0].pause();
-        page.shows("m0 stopped answering at").await;
-        page.shows("This page shows how the cluster was then.").await;
+        page.shows("m0 stopped responding at").await;
+        page.shows("The web UI shows the cluster as it was then.").await;
         page.click("m1").await;
         page.shows("The other members serve all clients.").await;
         cluster.members[0].resume();
@@ -1006,7 +1006,7 @@ async fn arrow_keys_choose_a_member_and_a_moment_in_the_plots() {
         let cluster = Cluster::start(Program::MetaStore, 3).await;
         cluster.members[0].client().put("key", "a").await.unwrap();
         let page = Page::open(&cluster.members[0].endpoint()).await;
-        page.shows("All 3 members answer.").await;
+        page.shows("All 3 members respond.").await;
         page.run("document.querySelector('.plots').focus()").await;
         // The member that the table emphasises, and the place of the figure that the first plot emphasises.
         let chosen = "return [document.querySelector('tr.focus strong').textContent,
@@ -1293,7 +1293,7 @@ async fn a_key_is_created_over_tls() {
         let builder = MemberBuilder::new(Program::MetaStore).secure_clients();
         let member = builder.flag("--auto-tls").start().await;
         let page = Page::open(&member.endpoint()).await;
-        page.click("Write it in this page").await;
+        page.click("Write it in the web UI").await;
         page.answer(&[("key", "new/key"), ("value", "over TLS")]).await;
         page.shows("new/key").await;
         page.shows("over TLS").await;

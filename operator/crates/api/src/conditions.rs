@@ -2,7 +2,7 @@
 
 /// The spec, its overlay and its references are usable.
 pub const ACCEPTED: &str = "Accepted";
-/// Linearizable reads and writes are answered now.
+/// Linearizable reads and writes are served now.
 pub const AVAILABLE: &str = "Available";
 /// An operation runs and advances.
 pub const PROGRESSING: &str = "Progressing";
@@ -12,7 +12,7 @@ pub const DEGRADED: &str = "Degraded";
 pub const ALL_MEMBERS_READY: &str = "AllMembersReady";
 /// Every member runs the wanted template.
 pub const ALL_MEMBERS_UPDATED: &str = "AllMembersUpdated";
-/// All members that answer are of the one cluster that was formed.
+/// All members that respond belong to the one cluster that was formed.
 pub const CLUSTER_ID_CONSISTENT: &str = "ClusterIDConsistent";
 /// No alarm is raised and there is head-room.
 pub const STORAGE_HEALTHY: &str = "StorageHealthy";
@@ -64,9 +64,9 @@ pub mod reasons {
     pub const FORBIDDEN_BY_RBAC: &str = "ForbiddenByRBAC";
     /// The spec asks for cert-manager and its API is not there.
     pub const CERT_MANAGER_MISSING: &str = "CertManagerMissing";
-    /// Fewer than a quorum of the voters answer.
+    /// Fewer than a quorum of the voters respond.
     pub const QUORUM_LOST: &str = "QuorumLost";
-    /// A quorum answers, and none of its members has a leader.
+    /// A quorum responds, and none of its members has a leader.
     pub const NO_LEADER: &str = "NoLeader";
     /// The members refuse the password of root that its Secret has.
     pub const PASSWORD_REFUSED: &str = "PasswordRefused";
@@ -108,7 +108,7 @@ pub mod reasons {
     pub const LOOK_FAILED: &str = "LookFailed";
     /// Nothing is to be done.
     pub const IDLE: &str = "Idle";
-    /// A member does not answer.
+    /// A member does not respond.
     pub const MEMBER_DOWN: &str = "MemberDown";
     /// A member has served slowly for longer than `unhealthyAfter`.
     pub const MEMBER_SLOW: &str = "MemberSlow";
@@ -124,7 +124,7 @@ pub mod reasons {
     pub const CORRUPT: &str = "Corrupt";
     /// A member should be replaced, and the limit per hour forbids it now.
     pub const REPLACEMENT_RATE_LIMITED: &str = "ReplacementRateLimited";
-    /// Members answer with more than one cluster id, or with one that is not ours.
+    /// Members report more than one cluster id, or that of another cluster.
     pub const SPLIT_BRAIN_SUSPECTED: &str = "SplitBrainSuspected";
     /// The store is larger than nine tenths of its quota.
     pub const QUOTA_NEAR: &str = "QuotaNear";

@@ -265,7 +265,7 @@ pub(crate) fn why_slow(seen: &Observation, member: &MemberObservation) -> Option
     if lag_entries(seen, member) > SLOW_LAG_ENTRIES {
         Some("it is far behind the others")
     } else if answer.answer_time > SLOW_ANSWER {
-        Some("it answers late")
+        Some("it responds slowly")
     } else {
         None
     }

@@ -349,7 +349,7 @@ fn available(context: &Context<'_>, why: &Why) -> Fact {
             } else {
                 reasons::QUORUM_LOST
             };
-            Fact::new(false, reason, format!("{answers} of {} members answer", seen.members.len()))
+            Fact::new(false, reason, format!("{answers} of {} members respond", seen.members.len()))
         }
     }
 }
@@ -473,7 +473,7 @@ fn cluster_id_consistent(context: &Context<'_>) -> Fact {
         Class::Uninitialized | Class::Forming => {
             Fact::unknown(reasons::FORMING, "there is no cluster yet")
         }
-        _ => Fact::as_expected("all members that answer belong to this cluster"),
+        _ => Fact::as_expected("all members that respond belong to this cluster"),
     }
 }
 
@@ -515,7 +515,7 @@ fn storage_healthy(context: &Context<'_>, status: &ClusterStatus) -> Fact {
             format!("{} % of the quota are used", capacity.quota_used_percent),
         ),
         Some(_) => Fact::as_expected("there is free space"),
-        None => Fact::unknown(reasons::UNKNOWN, "no member answers"),
+        None => Fact::unknown(reasons::UNKNOWN, "no member responds"),
     }
 }
 

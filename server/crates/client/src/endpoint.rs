@@ -214,7 +214,7 @@ impl Endpoint {
             self.note_failure();
         }
         match messages.recall() || goes_on {
-            true => Err(Status::unavailable(format!("{} does not answer", self.name))),
+            true => Err(Status::unavailable(format!("{} does not respond", self.name))),
             false => answer.await,
         }
     }

@@ -591,7 +591,7 @@ impl ClusterWatch {
             biased;
             message = self.answers.next_message() => message,
             Some(()) = OptionFuture::from(endpoint.map(Endpoint::until_failed)) => {
-                return Err(Status::unavailable("its endpoint does not answer"));
+                return Err(Status::unavailable("its endpoint does not respond"));
             }
         };
         match message {

@@ -92,7 +92,7 @@ pub enum ReadIndexError {
     #[error("leader changed")]
     LeaderChanged,
     /// The leader or a quorum did not respond in time.
-    #[error("the leader did not answer in time")]
+    #[error("the leader did not respond in time")]
     TimedOut,
     /// This member's consensus has stopped.
     #[error("consensus has stopped")]
@@ -112,7 +112,7 @@ pub enum TransferError {
     #[error("member {0:x} is not a voter")]
     BadTarget(u64),
     /// The target sent nothing within an election timeout.
-    #[error("member {0:x} does not answer")]
+    #[error("member {0:x} does not respond")]
     Unreachable(u64),
     /// The target did not become leader in time.
     #[error("leadership transfer timed out after {0:?}")]

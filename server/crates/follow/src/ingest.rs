@@ -424,7 +424,9 @@ impl Follower {
         let request = Request::Followed(Box::new(followed));
         match self.keyspace.propose_here(request, &Credentials::None).await? {
             Answer::Followed(outcome) => Ok(outcome?),
-            other => unreachable!("changes of the followed cluster were answered by {other:?}"),
+            other => {
+                unreachable!("unexpected response to changes of the followed cluster: {other:?}")
+            }
         }
     }
 

@@ -446,7 +446,7 @@ fn error_of(status: &Status) -> RequestError {
         )),
         Some(error) => (*error).into(),
         None if is_unsent(status) => RequestError::Unavailable(format!(
-            "the other cluster does not answer: {}",
+            "the other cluster does not respond: {}",
             status.message()
         )),
         // As a member of etcd that lost its leader.

@@ -107,7 +107,7 @@ impl Follower {
         match self.alarms(AlarmAction::Get, 0, AlarmType::None).await {
             Ok(answer) if answer.alarms.is_empty() => {}
             Ok(_) => obstacles.push("the followed cluster has an alarm".to_owned()),
-            Err(error) => obstacles.push(format!("the followed cluster does not answer: {error}")),
+            Err(error) => obstacles.push(format!("the followed cluster does not respond: {error}")),
         }
         if !self.keyspace.state.alarms.list(0).is_empty() {
             obstacles.push("this cluster has an alarm".to_owned());
@@ -272,7 +272,7 @@ impl Follower {
         let _turn = self.turn.try_lock().map_err(|_| TakeoverError::Running)?;
         if options.accepts_data_loss {
             if self.source_revision().await > 0 {
-                let why = "the followed cluster answers and would still accept writes: take over without --accept-data-loss, or stop it first";
+                let why = "the followed cluster responds and would still accept writes: take over without --accept-data-loss, or stop it first";
                 return Err(TakeoverError::Refused(why.to_owned()));
             }
         } else {
@@ -418,7 +418,7 @@ impl Follower {
         let request = Request::TakeoverStep(step);
         match self.keyspace.propose_here(request, &Credentials::None).await? {
             Answer::Takeover(counts) => Ok(counts),
-            other => unreachable!("a step of a take-over was answered by {other:?}"),
+            other => unreachable!("unexpected response to a step of a take-over: {other:?}"),
         }
     }
 

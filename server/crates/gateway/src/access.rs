@@ -132,10 +132,10 @@ fn host_name(named: &str) -> String {
 
 fn unknown_host(host: &str) -> String {
     format!(
-        "This member does not answer requests for the host {host:?}.\n\n\
+        "This member does not accept requests for the host {host:?}.\n\n\
          A web page can give the address of this member a name of its own, and then read and write the\n\
          store from the browser of a visitor (\"DNS rebinding\", CVE-2018-5702). Without TLS only the names in\n\
-         --host-whitelist are answered. Use one of them, or add this one, or use TLS.\n"
+         --host-whitelist are accepted. Use one of them, or add this one, or use TLS.\n"
     )
 }
 

@@ -1,6 +1,6 @@
 // Requests to this member, in the name of the logged-in user.
 
-// Only in the memory of this page: it is gone when the page is closed.
+// Kept only in memory, so it is gone when the tab is closed.
 let token = "";
 
 export class CallError extends Error {
@@ -9,7 +9,7 @@ export class CallError extends Error {
     this.status = status;
   }
 
-  // The request may still be executed.
+  // Whether the outcome is unknown: the request may still be executed.
   get isOpen() {
     return [0, 502, 503, 504].includes(this.status);
   }
@@ -26,7 +26,7 @@ async function send(path, options) {
   const response = await fetch(`../${path}`, { headers, cache: "no-store", ...options }).catch((error) => {
     if (error.name !== "TimeoutError") options.signal?.throwIfAborted();
     // A browser does not report why.
-    throw new CallError(0, "This member does not answer.", { cause: error });
+    throw new CallError(0, "This member does not respond.", { cause: error });
   });
   if (response.ok) return response;
   const text = await response.text();
@@ -34,7 +34,7 @@ async function send(path, options) {
   try {
     problem = JSON.parse(text).message;
   } catch {
-    // It was no JSON: a proxy answered.
+    // Not JSON: the response came from a proxy.
   }
   throw new CallError(response.status, problem || `${response.status} ${response.statusText}`);
 }
@@ -45,7 +45,7 @@ const post = (path, message, signal) => send(`v3/${path}`, { method: "POST", bod
 
 export const call = async (path, message = {}, signal = undefined) => (await post(path, message, signal)).json();
 
-// The messages of a call that responds with many.
+// Yields the messages of a streaming call.
 export async function* stream(path, message, signal) {
   const response = await post(path, message, signal);
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
@@ -65,7 +65,7 @@ export async function* stream(path, message, signal) {
       }
     }
   } finally {
-    // The caller may have enough.
+    // The caller may stop before the stream ends.
     reader.cancel().catch(() => {});
   }
 }

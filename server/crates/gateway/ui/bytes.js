@@ -3,7 +3,7 @@
 export function fromBase64(text = "") {
   const letters = atob(text);
   const bytes = new Uint8Array(letters.length);
-  // Many times as fast as Uint8Array.from with a function.
+  // Much faster than Uint8Array.from with a function.
   for (let at = 0; at < letters.length; at += 1) bytes[at] = letters.charCodeAt(at);
   return bytes;
 }
@@ -20,7 +20,7 @@ export function toBase64(bytes) {
 const strictDecoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 const encoder = new TextEncoder();
 
-// The text that the bytes are in UTF-8, or null.
+// Decodes the bytes as UTF-8. Null: they are invalid.
 export function asText(bytes) {
   try {
     return strictDecoder.decode(bytes);
@@ -30,10 +30,10 @@ export function asText(bytes) {
 }
 
 const escaped = (byte) => `\\x${byte.toString(16).padStart(2, "0")}`;
-// Controls, what changes the direction of a line or cannot be seen, and a text that looks like an escaped byte.
+// Control characters, direction marks, invisible characters, and text that looks like an escaped byte.
 const HIDDEN = /[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]|\\(?=x[0-9a-fA-F]{2})/gu;
 
-// One line that people can read, and that `parse` turns back into the same bytes.
+// Returns one readable line, which `parse` turns back into the same bytes.
 export function show(bytes) {
   const text = asText(bytes);
   if (text === null) {
@@ -53,7 +53,7 @@ export const isSame = (a, b) => a?.length === b?.length && a.every((byte, at) =>
 
 export const encode = (text) => encoder.encode(text);
 
-// The first key behind all that begin with the prefix. No prefix: behind all keys.
+// Returns the range end for a prefix. For an empty prefix, the range has no end.
 export function endOf(prefix) {
   let length = prefix.length;
   while (length > 0 && prefix[length - 1] === 0xff) length -= 1;
@@ -73,12 +73,12 @@ export function join(...parts) {
   return bytes;
 }
 
-// The key in a field, as `show` writes it. A user types a key as it is: only what this page has written there can have escaped bytes.
+// Returns the key in an input field, as `show` writes it. Typed text is literal: only the prefilled part can have escaped bytes.
 export function typed({ value, defaultValue }) {
   const written = value.startsWith(defaultValue) ? defaultValue : "";
   return show(join(parse(written), encode(value.slice(written.length))));
 }
 
-// Addresses have keys percent-encoded.
+// Keys in URLs are percent-encoded.
 export const toPercent = (bytes) => Array.from(bytes, (byte) => `%${byte.toString(16).padStart(2, "0")}`).join("");
 export const fromPercent = (text) => parse(text.replaceAll("%", "\\x"));

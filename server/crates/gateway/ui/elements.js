@@ -17,7 +17,7 @@ export function h(name, ...children) {
   return element;
 }
 
-// Not by the browser's own formats: the first use of each costs milliseconds, and the first view needs three.
+// Avoids the browser's Intl formats: the first use of each costs milliseconds, and the first view needs three.
 const digits = (value) => (typeof value === "bigint" ? String(value) : value.toFixed(value < 10 ? 1 : 0).replace(".0", ""));
 export const number = (value) => digits(value).replace(/\B(?=(\d{3})+$)/g, ",");
 export const count = (value, noun) => `${number(value)} ${noun}${value === 1 ? "" : "s"}`;
@@ -37,7 +37,7 @@ export function duration(seconds) {
   return `${value.toFixed(unit !== "ms" || value >= 10 ? 0 : value < 0.995 ? 2 : 1)} ${unit}`;
 }
 
-// The folder of a key, and addresses of the view Keys.
+// The folder of a key, and links to the Keys view.
 export const folderOf = (key) => key.slice(0, key.lastIndexOf("/") + 1);
 export const link = (parameters) => `#/keys?${Object.entries(parameters).filter(([, value]) => value !== undefined).map(([name, value]) => `${name}=${encodeURIComponent(value).replaceAll("%2F", "/")}`).join("&")}`;
 
@@ -51,7 +51,7 @@ export const icon = (name) => h(`svg.icon.${name}`, { viewBox: "0 0 24 24", "ari
 export const facts = (texts) => h("p.facts", texts.map((text) => text && h("span", text)));
 export const bar = (value, most, isBad) => h(isBad ? "span.bar.warn" : "span.bar", { "--share": `${(value / most) * 100}%` });
 
-// Copies a text, and shows that on the button. The clipboard's own interface needs TLS, this one does not.
+// Copies a text, and confirms that on the button. Avoids the Clipboard API, which needs TLS.
 export const copy = (text) => ({ currentTarget }) => {
   const field = h("textarea", text);
   currentTarget.after(field);
@@ -63,9 +63,9 @@ export const copy = (text) => ({ currentTarget }) => {
 export const command = (text) => h("span.command", h("code", text), h("button.quiet", { "aria-label": `Copy ${text}`, onclick: copy(text) }, icon("copy")));
 export const steps = (items) => h("ol.steps", items.map((item) => h("li", h("div", typeof item === "string" ? command(item) : item))));
 
-// For a store without keys.
+// Returns the first steps, shown while the store has no keys.
 export const firstSteps = (isReadOnly) => [h("h1", "MetaStore runs. Write your first key."), h("p", "Type this in a terminal. The key appears here as soon as it is written."),
-  steps(["metastorectl put greeting hello", "metastorectl get greeting", "metastorectl watch greeting"]), !isReadOnly && h("p", "No terminal at hand? ", h("a", { href: "#/keys?new=greeting" }, "Write it in this page"))];
+  steps(["metastorectl put greeting hello", "metastorectl get greeting", "metastorectl watch greeting"]), !isReadOnly && h("p", "No terminal at hand? ", h("a", { href: "#/keys?new=greeting" }, "Write it in the web UI"))];
 
 // Replaces only the children that differ: nothing moves under the pointer, and the focus stays.
 export function patch(parent, children) {
@@ -77,15 +77,14 @@ export function patch(parent, children) {
   for (const rest of old.slice(children.length)) rest.remove();
 }
 
-// Rows are lists of cells. Columns whose head begins with a space are set to the right.
+// Returns a table. Rows are lists of cells. A column whose heading begins with a space is right-aligned.
 export function table(caption, heads, rows) {
   const side = (head) => (head.startsWith(" ") ? ".number" : "");
   return h("table.cards", { "aria-label": caption }, h("thead", h("tr", heads.map((head) => h(head ? `th${side(head)}` : "td", head)))),
     h("tbody", rows.map((row) => h("tr", row.map((cell, column) => h(`td${side(heads[column])}`, { "data-head": heads[column].trim() }, cell))))));
 }
 
-// Does the work that a form asks for, and shows in the form how it stands. The fields keep what was typed until the work is
-// done.
+// Runs a form's action, and shows its progress in the form. The fields keep their input until the action is done.
 export async function attempt(form, work) {
   const [state, button] = ["[role=status]", "footer > :last-child"].map((part) => form.querySelector(part));
   if (button.ariaBusy === "true") return false;
@@ -121,7 +120,7 @@ export function ask(title, text, action, fields, isDangerous, work) {
     h("footer", h("div.soft", { role: "status" }), action !== "Close" && h("button", { type: "button", onclick: () => dialog.close() }, "Cancel"), h(isDangerous ? "button.danger" : "button.main", { value: "yes" }, action)));
   // Each has its own element: a login may be needed while another dialog has text that is not saved.
   const dialog = h("dialog", { "aria-label": title, oncancel: keepText }, form);
-  // A browser lets `cancel` refuse only the first Esc.
+  // Browsers let a `cancel` handler block only the first Esc.
   document.addEventListener("keydown", (event) => { if (event.key === "Escape" && !dialog.nextElementSibling) keepText(event); }, { signal: closed.signal });
   document.body.append(dialog);
   dialog.showModal();
@@ -134,7 +133,7 @@ export function ask(title, text, action, fields, isDangerous, work) {
   });
 }
 
-// One stop of the Tab key for a whole list. The arrow keys, Home and End move within it.
+// Makes a whole list one tab stop. The arrow keys, Home and End move within it.
 export function arrows(list) {
   list.addEventListener("focusin", ({ target }) => { for (const item of list.querySelectorAll("a")) item.tabIndex = item === target ? 0 : -1; });
   list.addEventListener("keydown", (event) => {

@@ -13,10 +13,10 @@ const LINES_MAX = 5000;
 const KINDS = { "+": ".added", "-": ".removed", " ": "" };
 
 const open = (parameters) => { location.hash = link(parameters); };
-// Tells the lists that a key came or went.
+// Notifies the lists that a key was created or deleted.
 const refresh = () => document.dispatchEvent(new Event("refresh"));
 const at = (revision, kept) => (kept ? `${date(kept)} ${time(kept, false)}` : timeOf(Number(revision)) && time(timeOf(Number(revision)), false));
-// Calls a function of kept.js, if there is a keeper. Its faults do not hide what the cluster has.
+// Calls a function of kept.js, if there is a keeper. If it fails, the cluster's own data is still shown.
 const fromKept = ({ status, signal, tell }, name, ...rest) => status.history && import("./kept.js").then((kept) => kept[name](...rest, signal)).catch(tell);
 const leaseText = ({ lease }) => (lease === "0" ? "no lease" : `lease ${BigInt(lease).toString(16)}`);
 
@@ -28,13 +28,13 @@ function replace(main, children) {
   if (focused) [...main.querySelectorAll("a, button, select, summary, pre")].find((element) => name(element) === focused)?.focus({ preventScroll: true });
 }
 
-// Field names are soft, so that the values stand out.
+// Field names are dimmed, so that the values stand out.
 function paint([mark, line], sign = "") {
   const [, name, rest] = line.match(/^(\s*(?:- )?(?:"[^"]*"|[\w./-]+):)(.*)$/) ?? [null, "", line];
   return h(`span${KINDS[mark]}`, sign, name && h("i", name), `${rest}\n`);
 }
 
-// The text of a value. What is too long for a page is left out.
+// Returns the text of a value, cut after LINES_MAX lines.
 function shown(lines) {
   const rest = lines.length - LINES_MAX;
   return h("pre", { tabindex: 0 }, lines.slice(0, LINES_MAX).map((line) => paint(line)), rest > 0 && `… ${count(rest, "line")} more. Copy has all.`);
@@ -100,7 +100,7 @@ function difference(before, after) {
   const next = new Map(forms(after.bytes));
   const isHidden = parse(after.bytes)?.kind === "Secret";
   const shown = forms(before.bytes).slice(0, isHidden ? 1 : undefined).map(([name, make]) => [make(), next.get(name)?.()]).find(([old, text]) => text !== undefined && old !== text);
-  if (!shown) return h("p.soft", isHidden ? "Only hidden data differs. Full YAML shows it." : isSame(before.bytes, after.bytes) ? "The same value was written again." : "They differ behind what this page shows.");
+  if (!shown) return h("p.soft", isHidden ? "Only hidden data differs. Full YAML shows it." : isSame(before.bytes, after.bytes) ? "The same value was written again." : "They differ in a part that the web UI does not show.");
   const lines = compare(...shown);
   const isNear = (index) => lines.slice(Math.max(0, index - CONTEXT), index + CONTEXT + 1).some(([mark]) => mark !== " ");
   const parts = [];
@@ -111,7 +111,7 @@ function difference(before, after) {
   return h("pre", parts);
 }
 
-// The versions up to the last one, which may be deleted. `isShown`: versions that are open stay open.
+// Shows a key's versions, also if it is deleted. `isShown`: expanded versions stay expanded.
 async function history(view, key, found, isShown) {
   const { main, signal, tell, isReadOnly } = view;
   const versions = [found];
@@ -140,7 +140,7 @@ async function history(view, key, found, isShown) {
     const title = before ? summary(before.bytes, version.bytes) : version.version === 1 ? "created" : "what was before is compacted";
     const content = h("div");
     const details = h("details", { open: isOpen(version.revision), "data-revision": version.revision }, h("summary", number(version.revision), h("span.soft", at(version.revision, version.time)), h("span.name", title)), content);
-    // A difference is made when it is looked at.
+    // A diff is computed only when it is expanded.
     const fill = () => {
       if (!details.open || content.childElementCount) return;
       const isDeleted = version === found && found.deleted;
@@ -153,7 +153,7 @@ async function history(view, key, found, isShown) {
   }));
 }
 
-// Typed text that is not saved, and the version that it changes: the back button loses nothing.
+// Unsaved edits, each with the version that it is based on, so that the back button loses nothing.
 const drafts = new Map();
 document.addEventListener("forget", () => drafts.clear());
 window.addEventListener("beforeunload", (event) => {

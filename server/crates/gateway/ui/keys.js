@@ -7,9 +7,9 @@ import * as store from "./store.js";
 import { show as watch } from "./watch.js";
 
 const PAGE = 100;
-// A member returns so many folders at most.
+// Maximum number of folders that a member returns.
 const FOLDERS_MAX = 1000;
-// A list is read for a fiftieth of the time at most.
+// After reading a list, wait this many times as long as the read took, to limit the load on the member.
 const REST_FACTOR = 50;
 // Folders that have another name in kubectl.
 const ALIASES = { "/registry/": "Kubernetes", "/registry/minions/": "nodes" };
@@ -86,7 +86,7 @@ export async function show({ main, parameters: first, signal, status, tell, isRe
   });
   tree.addEventListener("keydown", ({ key, target }) => { if (/^Arrow(Left|Right)$/.test(key)) toggle(target.id, key === "ArrowRight"); });
 
-  // Shows the names that are `known` and those after them, `least` in all if there are so many.
+  // Shows the `known` names, and loads further ones until there are at least `least`, or no more.
   async function drawNames(known = [], least = PAGE) {
     searching.abort();
     searching = new AbortController();
@@ -101,7 +101,7 @@ export async function show({ main, parameters: first, signal, status, tell, isRe
       do {
         const next = () => store.names(isPrefix ? text : "", isPrefix ? "" : text, found.at(-1)?.key ?? "", AbortSignal.any([signal, isOver]));
         page = await next().catch((error) => {
-          // Words are looked for in all keys, and a user may read only some.
+          // A word search reads all keys. If the user may not, the text is tried as a prefix.
           if (isPrefix || error.status !== 403) throw error;
           isPrefix = true;
           return next();
@@ -110,7 +110,7 @@ export async function show({ main, parameters: first, signal, status, tell, isRe
       } while (page.items.length === PAGE && found.length < least);
     } catch (error) {
       if (error.status !== 403) throw error;
-      // A permission may be for this one key.
+      // The user may have permission for just this key.
       const one = text && await store.read(text, 0, isOver).catch(() => null);
       isOver.throwIfAborted();
       if (one) page = { count: found.push({ key: text, bytes: one.bytes.length }) };
@@ -155,7 +155,7 @@ export async function show({ main, parameters: first, signal, status, tell, isRe
   function follow(element, read) {
     let { revision } = status;
     let earliest = 0;
-    // The time that one list took does not predict the next.
+    // A new search cancels the wait, because it may be much faster than the last one.
     if (element === list) search.addEventListener("input", () => { earliest = 0; });
     document.addEventListener("status", async ({ detail }) => {
       const begin = performance.now();
@@ -188,7 +188,7 @@ export async function show({ main, parameters: first, signal, status, tell, isRe
     showAgain = null;
     const view = { main: value, parameters, signal: AbortSignal.any([signal, chosen.signal]), status, tell, isReadOnly };
     const key = parameters.get("key");
-    // The next key may take long, and the buttons of the last one must not stand under its address.
+    // Loading may be slow, and the previous key's buttons must not appear under the new key's URL.
     if (key !== shownKey) value.replaceChildren();
     shownKey = key;
     const folder = parameters.get("prefix") ?? folderOf(key ?? "");
@@ -199,7 +199,7 @@ export async function show({ main, parameters: first, signal, status, tell, isRe
       for (let end = folder.indexOf("/", 1); end > 0; end = folder.indexOf("/", end + 1)) opened.add(folder.slice(0, end + 1));
       search.defaultValue = folder;
       search.value = folder;
-      // Many folders take long, and the key does not need them.
+      // Not awaited: a large tree loads slowly, and the key can be shown without it.
       drawTree().catch(tell);
       await drawNames();
       view.signal.throwIfAborted();

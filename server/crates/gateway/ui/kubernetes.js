@@ -2,10 +2,10 @@
 
 import { asText, toBase64 } from "./bytes.js";
 
-// An API server begins with this what it encodes as protobuf.
+// The first bytes of every value that an API server encodes as protobuf.
 const MAGIC = [0x6b, 0x38, 0x73, 0x00];
 const FIELD = /^(?:(\d+);)?([^#?!~:*%]*)([#?!~]|:[^*%]+)?(0?)([*%]?)$/;
-// Message → the words that describe its fields, later the fields themselves by their numbers.
+// Message name → its field descriptions from kubernetes.txt. On first use they are parsed into fields by number.
 let messages = null;
 
 export const isKubernetes = (bytes) => MAGIC.every((byte, at) => bytes[at] === byte);
@@ -16,7 +16,7 @@ export async function loadFields() {
   messages = new Map(text.split("\n").map((line) => [line.slice(0, line.indexOf(" ")), line.slice(line.indexOf(" ") + 1).split(" ")]));
 }
 
-// The script .ci/scripts/kubernetes-fields.py explains the words.
+// The script .ci/scripts/kubernetes-fields.py explains the format of the descriptions.
 function fieldsOf(message) {
   let fields = messages.get(message);
   if (!Array.isArray(fields)) return fields;
@@ -68,7 +68,7 @@ function toTime({ 1: seconds = 0n, 2: nanos = 0n }, hasMicros) {
 
 const toJson = ({ 1: text }) => (text?.length ? JSON.parse(asText(text)) : undefined);
 
-// Messages that JSON writes in another way.
+// Messages that have a special JSON form.
 const SPECIAL = {
   "meta.v1.Time": (bytes) => (bytes.length ? toTime(all(bytes)) : undefined),
   "meta.v1.MicroTime": (bytes) => (bytes.length ? toTime(all(bytes), true) : undefined),
@@ -128,7 +128,7 @@ function message(bytes, name) {
   return object;
 }
 
-// The object as an API server writes it in JSON. Null: it is none.
+// Returns the object as an API server writes it in JSON. Null: the value is not such an object.
 export function toObject(bytes) {
   try {
     const { 1: type, 2: content } = all(bytes.subarray(MAGIC.length));

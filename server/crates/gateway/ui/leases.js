@@ -5,7 +5,7 @@ import { fromBase64, show as text } from "./bytes.js";
 import { ask, bar, count, duration, every, h, link, patch, steps, table } from "./elements.js";
 
 const KEYS_SHOWN = 3;
-// Each costs a request.
+// Maximum number of leases shown. Each costs a request.
 const LEASES_MAX = 100;
 const INTERVAL_MILLISECONDS = 5000;
 
@@ -22,7 +22,7 @@ export async function show({ main, signal, tell, isReadOnly }) {
     await paint();
   }
   const row = ({ id, left, granted, keys }) => [keys.length ? h("ul", keys.slice(0, KEYS_SHOWN).map((key) => h("li.key", h("a", { id: `key ${key}`, href: link({ key }) }, key))), keys.length > KEYS_SHOWN && h("li.soft", `and ${keys.length - KEYS_SHOWN} more`)) : h("span.soft", "no keys"),
-    // Clients renew their leases long before. Where so little is left, the client is gone.
+    // Clients renew a lease well before it ends. With less than a third left, the client is probably gone.
     [bar(left, granted, left < granted / 3), `${duration(left)} of ${duration(granted)}`], h("code", BigInt(id).toString(16)), !isReadOnly && h("button.quiet", { id: `lease ${id}`, onclick: () => revoke(id, keys).catch(tell) }, "Revoke")];
   async function paint() {
     const found = await read(signal).catch((error) => { if (error.status !== 403) throw error; });

@@ -1,4 +1,4 @@
-// The frame around the views: which one is shown, how the cluster is in one glance, who is logged in, and the keyboard.
+// The frame around the views: navigation, the cluster's status at a glance, the login, and keyboard shortcuts.
 
 import { logIn } from "./api.js";
 import { ask, h, table } from "./elements.js";
@@ -11,7 +11,7 @@ const VIEWS = {
 };
 const LOGIN = "[aria-label='Log in']";
 const ALARMS = { NOSPACE: "store full", CORRUPT: "data differs" };
-// The Overview shows within two seconds that a member is down. In other views it is one word.
+// Polling intervals. The Overview shows within two seconds that a member is down; other views show only a short status.
 const INTERVALS_MILLISECONDS = { overview: 1000, others: 5000, hidden: 30000 };
 
 const main = document.querySelector("main");
@@ -24,7 +24,7 @@ let timer = 0;
 let user = "";
 // The user that was logged in last.
 let owner = "";
-// The dialog for the login was closed. It comes back with the next view.
+// Whether the user closed the login dialog. It opens again with the next view.
 let isDeclined = false;
 
 function tell(error) {
@@ -110,7 +110,7 @@ function ring(members, colours = []) {
   })));
 }
 
-// The beginning that the names of the members share.
+// Returns the common prefix of the members' names.
 function clusterName(members) {
   const [first, ...others] = members.map(({ name }) => name);
   const end = [...first].findIndex((letter, at) => others.some((name) => name[at] !== letter));
@@ -121,7 +121,7 @@ function clusterName(members) {
 function paint() {
   const { members, alarms, hasQuorum, isSilent } = latest;
   const lost = members.filter(({ isUp }) => !isUp).length;
-  const trouble = isSilent ? "no answer" : !hasQuorum ? "no quorum" : alarms.length ? ALARMS[alarms[0].type] : lost ? `${lost} down` : "";
+  const trouble = isSilent ? "no response" : !hasQuorum ? "no quorum" : alarms.length ? ALARMS[alarms[0].type] : lost ? `${lost} down` : "";
   const name = clusterName(members);
   document.title = [trouble, VIEWS[current.name][0], name].filter(Boolean).join(" · ");
   const image = new XMLSerializer().serializeToString(ring(members, ["#e5484d", hasQuorum && !alarms.length && !isSilent ? "#12a594" : "#e5484d"]));
@@ -191,7 +191,7 @@ session.addEventListener("click", () => {
 });
 document.querySelector("nav").append(...Object.entries(VIEWS).map(([name, [title]]) => h("a", { href: `#/${name}` }, title)));
 window.addEventListener("hashchange", () => {
-  // They belong to the view before, but not the login and a text that is being typed.
+  // Closes the previous view's dialogs, except the login and those with a text being edited.
   for (const dialog of document.querySelectorAll(`dialog:not(${LOGIN}):not(:has(textarea))`)) dialog.close();
   const wasDeclined = isDeclined;
   isDeclined = false;

@@ -1,5 +1,4 @@
-// Work on the cluster. Before anything happens, each shows what it does, how long it takes and what clients
-// notice.
+// Maintenance actions. Before it starts, each shows what it does, how long it takes and how it affects clients.
 
 import { call, stream } from "./api.js";
 import { fromBase64 } from "./bytes.js";
@@ -7,7 +6,7 @@ import { ask, command, duration, h, size, steps, table } from "./elements.js";
 import { troubles } from "./overview.js";
 import { revisionBefore } from "./recent.js";
 
-// Slower than what docs/performance.md measured.
+// A cautious estimate, below the speed in docs/performance.md.
 const SNAPSHOT_BYTES_PER_SECOND = 200 * 2 ** 20;
 const KEPT_SECONDS = { "the last 15 minutes": 885, "the last 5 minutes": 300, "only current values": 0 };
 const ALL = "all, one after the other";
@@ -29,7 +28,7 @@ async function download(report, signal) {
 export async function show({ main, parameters, signal, tell, status, isReadOnly }) {
   const state = h("p", { role: "status" });
   let reported = "";
-  // The last work, and unless it still runs, what the cluster needs now.
+  // Shows the last action and, unless it is still running, the cluster's worst problem.
   function paintState() {
     const [trouble] = troubles(status);
     const advice = trouble ? [trouble[1], " ", h("a", { href: "#/overview" }, "See what to do")] : "Nothing has to be done now.";
@@ -40,7 +39,7 @@ export async function show({ main, parameters, signal, tell, status, isReadOnly 
     reported = text;
     paintState();
   };
-  // The work that this cluster needs now. `run` gets the choices of the dialog.
+  // Returns the actions that apply to this cluster now. `run` receives the choices from the dialog.
   function works() {
     const { members, alarms } = status;
     const [lost, up] = [false, true].map((isUp) => members.filter((member) => member.isUp === isUp));

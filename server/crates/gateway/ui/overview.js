@@ -1,4 +1,4 @@
-// Is the cluster well? If not: what is wrong, what do clients notice, and what helps?
+// The cluster's health. For each problem: its effect on clients, and how to fix it.
 
 import { bar, command, count, date, duration, facts, firstSteps, h, icon, number, patch, size, steps, table, time } from "./elements.js";
 import { LEFT, begin, plot } from "./plot.js";
@@ -13,12 +13,12 @@ function start({ host }) {
   return pod ? ["The operator starts it again. If it does not, look why:", command(`kubectl describe pod ${pod} -n ${namespace}`)] : [`Start it again on ${host}. It catches up by itself.`];
 }
 
-// Each rule gives its level, a headline, the effect on clients, and steps. The first one that holds is the headline of the page.
+// Each rule returns its level, a headline, the effect on clients, and steps. The first rule that applies is the view's headline.
 // The limits are those of the alerts in docs/monitoring/rules.yaml.
 const RULES = [
-  ({ isSilent, now, own, up }) => isSilent && ["bad", `${own.name} stopped answering at ${time(now, false)}.`, "This page shows how the cluster was then.",
+  ({ isSilent, now, own, up }) => isSilent && ["bad", `${own.name} stopped responding at ${time(now, false)}.`, "The web UI shows the cluster as it was then.",
     [up.length > 1 && ["Look at the cluster from another member:", ...up.filter((member) => member !== own).map(({ name, address }) => h("a", { href: `${address}/ui/` }, name))], start(own)].filter(Boolean)],
-  ({ members, lost, hasQuorum }) => !hasQuorum && ["bad", `Writes have stopped: ${lost.length} of ${members.length} members do not answer.`, "Only reads that accept old data still work.",
+  ({ members, lost, hasQuorum }) => !hasQuorum && ["bad", `Writes have stopped: ${lost.length} of ${members.length} members do not respond.`, "Only reads that accept old data still work.",
     [start(lost[0]), ["If none of them can come back, continue with this member alone.", work("alone", "Show how")]]],
   ({ leader }) => !leader && ["warn", "The members elect a leader.", "Writes wait until there is one. That takes a second or two."],
   ({ alarms }) => alarms.some(({ type }) => type === "CORRUPT") && ["bad", `The data of ${names(alarms.filter(({ type }) => type === "CORRUPT"))} differs from the other members.`, "Writes are refused. Reads work.",
@@ -26,7 +26,7 @@ const RULES = [
   ({ alarms, quota }) => alarms.some(({ type }) => type === "NOSPACE") && ["bad", "The store is full, and writes are refused.", `Its quota is ${size(quota)}. Reads and deletions work.`,
     [["Delete old versions of keys.", work("compact", "Compact the history")], ["See which folders are large.", h("a", { href: "#/keys?sort=bytes" }, "Show folders by size")], ["Allow writes again.", work("alarm", "Disarm the alarm")]]],
   ({ standstill }) => standstill && ["bad", "The copy of the followed cluster stands still.", `Clients of this cluster can neither write nor read current data: ${standstill}`, [["Look at the followed cluster.", command("metastorectl follow status")]]],
-  ({ stopped, spare }) => stopped.length > 0 && ["warn", `${names(stopped)} stopped answering at ${time(stopped[0].seen, false)}.`,
+  ({ stopped, spare }) => stopped.length > 0 && ["warn", `${names(stopped)} stopped responding at ${time(stopped[0].seen, false)}.`,
     `The other members serve all clients. ${spare > 0 ? `The cluster survives the loss of ${spare} more.` : "If one more fails, writes stop."}`,
     [start(stopped[0]), ["If its disk or machine is lost, replace the member.", work("remove", "Remove it")]]],
   ({ added }) => added.length > 0 && ["warn", `The new member on ${added[0].host} has not started yet.`, "The other members serve all clients.",
@@ -42,16 +42,16 @@ const RULES = [
   ].map(([isOver, title, effect, step]) => ({ up }) => up.some(isOver) && ["warn", `${title}: ${names(up.filter(isOver))}.`, effect, [[step]]]),
 ];
 
-// It is enough for the store to grow to its quota.
+// Whether a disk has room: over a tenth is free, or more than the store's quota.
 const hasRoom = ({ free, disk, quota }) => free === null || free > disk * 0.1 || (quota && free > quota);
 
-// Members that may fail before writes stop.
+// Returns how many more voters may fail before writes stop.
 function spareOf(members) {
   const voters = members.filter(({ isVoter }) => isVoter);
   return Math.ceil(voters.length / 2) - 1 - voters.filter(({ isUp }) => !isUp).length;
 }
 
-// The rules that hold, the worst first.
+// Returns the rules that apply, the worst first.
 export function troubles(status) {
   const { members, hasQuorum, isSilent } = status;
   const [lost, up] = [false, true].map((isUp) => members.filter((member) => member.isUp === isUp));
@@ -68,20 +68,20 @@ function verdict(status, isReadOnly) {
   if (!found.length && !status.keys) return [icon("well"), firstSteps(isReadOnly)];
   const [level, headline, effect, items] = found[0] ?? ["well", "All is well.",
     follows ? `This cluster copies another one, which has the newest data. Revisions still to copy: ${number(Math.max(0, revisionsBehind))}.`
-      : members.length > 1 ? `All ${members.length} members answer. The cluster survives the loss of ${spareOf(members)}.` : "One member serves all clients. With three, the cluster survives the loss of one."];
+      : members.length > 1 ? `All ${members.length} members respond. The cluster survives the loss of ${spareOf(members)}.` : "One member serves all clients. With three, the cluster survives the loss of one."];
   return [icon(level), h("h1", headline), h("p", effect), items && steps(items.map(([text, ...rest]) => [h("span", text), rest])), found.slice(1).map(([, text]) => h("p", `Also: ${text}`))];
 }
 
 const PLOTS = [
   { title: "Requests", hint: "Reads, writes and transactions per second", read: (row) => row.requests, text: (value) => `${number(value)} /s`, isSum: true },
   { title: "Latency", hint: "Of requests: the median, and the time that 99 % stay below", read: (row) => [row.median, row.slow], text: duration, parts: ["median", "99 %"], isLogarithmic: true },
-  { title: "Disk sync", hint: "The time that 99 % stay below. Each write waits for a sync on a majority", read: (row) => row.sync, text: duration, isLogarithmic: true },
+  { title: "Disk sync", hint: "The time that 99 % stay below. Each write waits for a sync on a quorum", read: (row) => row.sync, text: duration, isLogarithmic: true },
   { title: "Store", hint: "All keys with their history", read: (row) => row.size, text: size, base: 2 },
   { title: "Watchers", hint: "Watches that clients have open", read: (row) => row.watchers, text: number, isSum: true },
 ];
 
 const known = (value, text) => (value === null ? "–" : text(value));
-const memberRow = ({ name, isUp, isStarted, role, runsFor, ...now }) => [[h("span.swatch"), h("strong", name), " ", isUp ? h("span.soft", role) : h("span.bad", isStarted ? "no answer" : "not started yet")],
+const memberRow = ({ name, isUp, isStarted, role, runsFor, ...now }) => [[h("span.swatch"), h("strong", name), " ", isUp ? h("span.soft", role) : h("span.bad", isStarted ? "no response" : "not started yet")],
   now.size === null ? "–" : now.quota ? [bar(now.size, now.quota, now.size > now.quota * 0.9), `${size(now.size)} of ${size(now.quota)}`] : size(now.size),
   known(now.behind, number), known(now.sync, duration), known(now.slow, duration), known(runsFor, (seconds) => duration(Math.max(1, seconds)))];
 const HALF_A_DAY_MILLISECONDS = 43200000;
@@ -95,7 +95,7 @@ export async function show({ main, signal, status, isReadOnly }) {
   const [top, members, span, events, end] = [h("section.verdict", { "aria-live": "polite" }), h("section"), h("h2"), h("ol"), h("div")];
   const grid = h("div.plots", { tabindex: 0, role: "group", "aria-label": "Measurements. Left and right move through time, up and down choose a member." }, plots.map(({ element }) => element), h("section.events", h("h3", "Events"), events));
 
-  // Widths are read before anything is written: else the browser computes the layout for each plot.
+  // Widths are read before anything is written: otherwise the browser computes the layout for each plot.
   let width = 0;
   let focus = 0;
   function draw() {

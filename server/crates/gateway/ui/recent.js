@@ -1,21 +1,21 @@
-// How the cluster is, and what its members did in the last 15 minutes.
+// The cluster's status, and its members' measurements and events of the last 15 minutes.
 
 import { read } from "./api.js";
 
 const SECONDS = 900;
-// Between two measurements of a member.
+// Time between two measurements of a member.
 const STEP_SECONDS = 5;
 const POINTS = SECONDS / STEP_SECONDS + 1;
-// Several members report the same event.
+// Equal events within this time are shown once, because several members report the same event.
 const SAME_EVENT_SECONDS = 30;
-// Measurements that decide whether something lasts.
+// Number of recent measurements that must all be high for a problem to count as lasting.
 const LASTING_POINTS = 6;
 const LEVELS = { info: "info", warn: "warn", error: "bad" };
 
 // Member → the time of a measurement → the measurement.
 const kept = new Map();
 const events = new Map();
-// A member that hangs would else leave the page as it was, with "All is well".
+// Without a timeout, a hanging member would leave the web UI showing "All is well".
 const ANSWER_TIMEOUT_MILLISECONDS = 6000;
 let asked = -Infinity;
 
@@ -39,7 +39,7 @@ function series(id, measurements, now) {
   return rows;
 }
 
-// When the store got this revision, to five seconds. Undefined: longer ago than the measurements.
+// Returns when the store reached this revision, to within five seconds. Undefined: before the first measurement.
 export function timeOf(revision) {
   let isOld = false;
   for (const measurements of kept.values()) {
@@ -51,7 +51,7 @@ export function timeOf(revision) {
   return isOld ? undefined : Date.now();
 }
 
-// The newest revision that is at least so old. 0: the measurements do not reach so far back.
+// Returns the newest revision that is at least this old. 0: the measurements do not reach that far back.
 export function revisionBefore(seconds) {
   // The clocks of the members may differ.
   return Math.max(0, ...[...kept.values()].flatMap((measurements) => {
@@ -60,13 +60,13 @@ export function revisionBefore(seconds) {
   }));
 }
 
-// The lowest of the last values: a single high one is no news. 0: there are too few.
+// Returns the lowest of the last values, so that a single spike is ignored. 0: there are too few.
 function lasting(rows, part) {
   const values = rows.slice(-LASTING_POINTS).map((row) => row[part]).filter((value) => value !== null);
   return values.length > LASTING_POINTS / 2 ? Math.min(...values) : 0;
 }
 
-// Events name members by their id.
+// Merges the members' events, and replaces member ids with names.
 function collect(members, offsets) {
   for (const { id, recent } of members) {
     for (const event of recent?.events ?? []) events.set(`${id} ${event.time} ${event.text}`, { ...event, time: event.time + offsets.get(id) });
@@ -82,7 +82,7 @@ function collect(members, offsets) {
 const inOrder = ({ name }) => (name || "~").replace(/\d+/g, (digits) => digits.padStart(9, "0"));
 
 export async function update() {
-  // First everything that the members keep, then what is new.
+  // The first request fetches all measurements, later ones only the new ones.
   const seconds = Math.ceil((performance.now() - asked) / 1000) + 2 * STEP_SECONDS;
   const answer = await read(seconds < SECONDS ? `recent.json?seconds=${seconds}` : "recent.json", AbortSignal.timeout(ANSWER_TIMEOUT_MILLISECONDS));
   asked = performance.now();

@@ -4,7 +4,7 @@ import { CallError, call, read as get, stream } from "./api.js";
 import { endOf, fromBase64, fromPercent, isSame, parse, show, toBase64, toPercent } from "./bytes.js";
 
 const RETRY_MILLISECONDS = 1000;
-// A member that runs gives up earlier.
+// Longer than a member's own request timeout.
 const WRITE_LIMIT_MILLISECONDS = 15000;
 // The state of a key that does not exist.
 export const MISSING = { bytes: new Uint8Array(), revision: 0n, version: 0, lease: "0" };
@@ -40,8 +40,8 @@ export async function readDeleted(key, signal) {
   return deleted && { ...await read(key, deleted - 1, signal), deleted };
 }
 
-// The state of a key after all writes that the log has, as soon as the cluster responds. A read may be quicker than an earlier write
-// that was not confirmed. So this is a transaction that could write, but has a condition that never holds.
+// Waits until the cluster responds, and returns a key's state after all writes in the log. A plain read could overtake an unconfirmed
+// write. So this sends a write transaction, which goes through the log, with a condition that never holds.
 async function settle(name, signal) {
   const compare = [{ key: name, target: "VERSION", result: "LESS", version: "0" }];
   const request = { compare, success: [{ request_delete_range: { key: name } }], failure: [{ request_range: { key: name } }] };
@@ -56,8 +56,8 @@ async function settle(name, signal) {
   }
 }
 
-// Writes or, with null, deletes a key while it is as the caller has `seen` it, and keeps its lease. Fails if nothing was written. If an
-// error leaves this open, `report` gets a text for the user, and the result follows when the cluster responds.
+// Writes a key and keeps its lease, or deletes it if `bytes` is null, provided that it is still at the version `seen`. Fails if nothing was
+// written. If the outcome is unknown, calls `report` with a text for the user, and waits for the cluster.
 export async function change(key, seen, bytes, report, signal) {
   const name = encoded(key);
   const compare = [{ key: name, target: "MOD", result: "EQUAL", mod_revision: String(seen.revision) }];
@@ -70,11 +70,11 @@ export async function change(key, seen, bytes, report, signal) {
   } catch (error) {
     if (!error.isOpen) throw error;
   }
-  report("The cluster did not confirm this, and may still do it. When it answers again, this page shows what became of it.");
+  report("The cluster did not confirm this change, but may still apply it. The result appears here when the cluster responds again.");
   const { revision, bytes: newest } = await settle(name, signal);
   if (revision === seen.revision) throw new CallError(503, "Nothing was written. Try again.");
   if (bytes ? revision && isSame(newest, bytes) : !revision) return;
-  throw new CallError(412, `${conflict} Its history shows whether your change came before.`);
+  throw new CallError(412, `${conflict} Check the key's history to see whether your change was applied first.`);
 }
 
 function toChange({ type, kv, prev_kv: before }) {
@@ -93,14 +93,14 @@ export async function changed(prefix, options) {
   options.signal.throwIfAborted();
 }
 
-// The changes of keys with this prefix, in lists. A revision: changes before it are missing, because their history is compacted.
-// Continues after a break where it was. `isOne`: the changes of this one key.
+// Yields lists of changes of the keys with this prefix, or a revision if the changes before it are compacted. Resumes after a broken
+// connection. `isOne`: watches only this key.
 export async function* watch(prefix, { signal, next = 0n, isOne = false, tell = () => {} }) {
   const begin = parse(prefix);
   const range = isOne ? { key: toBase64(begin) } : { key: toBase64(begin.length ? begin : Uint8Array.of(0)), range_end: toBase64(endOf(begin)) };
   let isBroken = false;
   watching: while (!signal.aborted) {
-    // A browser has six connections to a member, and each hidden tab would keep one.
+    // A browser opens at most six connections to a member, so a hidden tab releases its own.
     const hidden = new AbortController();
     const look = () => { if (document.hidden) hidden.abort(); };
     document.addEventListener("visibilitychange", look);

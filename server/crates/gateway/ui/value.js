@@ -4,16 +4,16 @@ import { asText, isSame } from "./bytes.js";
 import { size } from "./elements.js";
 import { isKubernetes, loadFields, toObject } from "./kubernetes.js";
 
-// Above so many pairs of lines, the difference is shown in one piece.
+// Above this many pairs of lines, the diff is shown as one removed and one added block.
 const PAIRS_MAX = 2000000;
 const HEX_BYTES_MAX = 65536;
-// A form that is so many times longer than the text is not shown.
+// Indented JSON is not offered if it is this many times longer than the original.
 const JSON_GROWTH_MAX = 20;
 const SUMMARY_LETTERS_MAX = 160;
-// Whether a change is that of a counter or of a moment. These change with every other field, and alone when a client reports that it is there.
+// Whether a changed field is a version counter or a timestamp. Such fields change with every update, and with heartbeats.
 export const isBookkeeping = ([path, old, next]) => /[gG]eneration$|resourceVersion$/.test(path)
   || (/((\b|_)t|T)ime(stamp)?$/.test(path) && [old, next].every((value) => /^"?(\d{4}-\d\d|\d{10})/.test(value)));
-// The fields of a longer value are not compared for its summary.
+// The summary of a larger value does not compare its fields.
 const SUMMARY_BYTES_MAX = 262144;
 const isNested = (value) => value !== null && typeof value === "object" && !(value instanceof Exact);
 
@@ -24,10 +24,10 @@ class Exact {
 }
 const exact = (_, value, context) => (typeof value === "number" && context?.source && context.source !== String(value) ? new Exact(context.source) : value);
 
-// Loads the names of protobuf fields with the first value that has some.
+// Loads the names of protobuf fields when the first Kubernetes value needs them.
 export const prepare = (...values) => (values.some((bytes) => bytes && isKubernetes(bytes)) ? loadFields() : undefined);
 
-// The object or list that a value is. Null: it is none.
+// Parses a value as an object or a list. Null: it is neither.
 export function parse(bytes) {
   if (!bytes) return null;
   if (isKubernetes(bytes)) return toObject(bytes);
@@ -61,8 +61,7 @@ function yaml(value, indent = "") {
   }).join("\n");
 }
 
-// JSON with a line for each member. Only the blanks change: JSON.stringify would write numbers anew, sort names that look like
-// numbers, and drop names that are there twice.
+// Indents JSON, and changes only whitespace. JSON.stringify would reformat numbers, sort numeric names, and drop duplicate names.
 function indented(json) {
   let line = "\n";
   let length = 0;
@@ -101,7 +100,7 @@ function hex(bytes) {
   return lines.join("\n");
 }
 
-// The forms that a value has, the clearest first: names, and functions that make the text.
+// Returns the formats in which a value can be shown, the clearest first: each is a name and a function that returns the text.
 export function forms(bytes) {
   const object = parse(bytes);
   const plain = asText(bytes);
@@ -112,7 +111,7 @@ export function forms(bytes) {
       const json = indented(plain);
       found.push(["JSON", () => json]);
     } catch {
-      // Its text is shorter.
+      // Too deeply nested to indent. The Text format still shows it.
     }
   }
   if (plain !== null) found.push(["Text", () => plain]);
@@ -125,11 +124,11 @@ function* leaves(value, path = "") {
     return;
   }
   const entries = Object.entries(value).filter(([name]) => name !== "managedFields");
-  // The entries of a list have the names in them, if these differ.
+  // List entries are identified by their `type` or `name`, if those are unique.
   const names = entries.map(([name, child]) => String(Array.isArray(value) ? child?.type ?? child?.name ?? name : name));
   const areDistinct = new Set(names).size === names.length;
   for (const [at, [name, child]] of entries.entries()) yield* leaves(child, `${path}.${areDistinct ? names[at] : name}`);
-  // An empty rule of a NetworkPolicy allows everything.
+  // Empty values count: an empty rule of a NetworkPolicy allows everything.
   if (!entries.length) yield [path, Array.isArray(value) ? "[]" : "{}"];
 }
 
@@ -142,7 +141,7 @@ export function changes(before, after) {
   if (!old || !next) return null;
   const [from, to] = [old, next].map((object) => new Map(leaves(object)));
   const isHidden = (path) => next.kind === "Secret" && /^\.data|last-applied/.test(path);
-  // An object or list that was filled or emptied comes last: its fields show more.
+  // An object or list that was filled or emptied comes last, because the changes of its fields are more informative.
   const isEmpty = (path) => [from, to].some((one) => /^(\[\]|\{\})$/.test(one.get(path)));
   return [...new Set([...from.keys(), ...to.keys()])].filter((path) => from.get(path) !== to.get(path)).sort((a, b) => isEmpty(a) - isEmpty(b))
     .map((path) => [path, ...[from, to].map((one) => (isHidden(path) && one.has(path) ? "••••" : one.get(path)))]);
@@ -161,7 +160,7 @@ export function summary(before, after) {
   return `${path.split(".").slice(-2).filter(Boolean).join(".")}: ${old.slice(0, 40)} → ${next.slice(0, 40)}${found.length > 1 ? `, and ${found.length - 1} more` : ""}`;
 }
 
-// Lines with their marks: " " for both, "-" for the old, "+" for the new text. Equal ends are taken off before the usual table.
+// Returns a line diff: " " marks common, "-" old and "+" new lines. A common start and end are cut off before the lines are aligned.
 export function compare(before, after) {
   const [old, next] = [before.split("\n"), after.split("\n")];
   let start = 0;

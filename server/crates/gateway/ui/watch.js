@@ -1,4 +1,4 @@
-// Changes as they happen: what changed, how often, and only those that matter.
+// The Watch view: live changes, their rate, and filters.
 
 import { call } from "./api.js";
 import { isSame, typed } from "./bytes.js";
@@ -7,11 +7,11 @@ import { timeOf } from "./recent.js";
 import * as store from "./store.js";
 import { changes, isBookkeeping, prepare, summary } from "./value.js";
 
-// Rows that are shown. As many hidden ones are kept, for another filter.
+// Maximum number of rows shown. As many hidden rows are kept, in case the filter changes.
 const ROWS_MAX = 300;
-// Changes that are looked at for one painting. A row says how many more came.
+// Maximum number of changes processed per repaint. One row shows the number of the rest.
 const WAITING_MAX = 1000;
-// Revisions before the view was opened whose changes it shows.
+// Number of past revisions whose changes are shown when the view opens.
 const EARLIER_REVISIONS = 100;
 const SECONDS = 60;
 const HOLD_MILLISECONDS = 3000;
@@ -56,7 +56,7 @@ export async function show({ main, parameters: first, signal, tell }) {
   main.append(h("section.changes", h("form.tools", { onsubmit: (event) => { event.preventDefault(); location.hash = `#/watch?prefix=${encodeURIComponent(typed(prefix))}`; } }, rate, prefix, filter, h("label", quiet, "Hide heartbeats"), pause, bars), status, list));
 
   const matches = ({ words, isQuiet }) => !words || !(isQuiet && quiet.checked) && filter.value.toLowerCase().split(/\s+/).every((word) => (/^-./.test(word) ? !words.includes(word.slice(1)) : words.includes(word)));
-  // As it was when the watch began, and not as it is being typed.
+  // Uses the prefix with which the watch began, not the text being typed.
   const relative = (key) => key.slice(folderOf(prefix.defaultValue).length);
   function row(event) {
     const { type, key, at, before, after } = event;
@@ -66,7 +66,7 @@ export async function show({ main, parameters: first, signal, tell }) {
     const element = h(`tr.${type}`, h("td.soft", at && time(at)), h("td.mark", { title: type }, MARKS[type]), h("td.key", name), h("td", text), h("td.number.soft", number(after.revision)));
     return Object.assign(element, { words: `${key} ${text}`.toLowerCase(), isQuiet: type === "changed" && isHeartbeat(event), folder: relative(folderOf(key)).split("/", prefix.defaultValue ? 1 : 3).join("/").replace(/\/$/, "") });
   }
-  // Makes rows of the changes that wait, from the newest on, until the list has room only for the number of the others.
+  // Turns pending changes into rows, the newest first, until the list is full. One row counts the rest.
   function takeWaiting() {
     const rows = [];
     for (let shown = 0; waiting.length && shown < ROWS_MAX - 1; shown += matches(rows.at(-1))) rows.push(row(waiting.pop()));
@@ -107,7 +107,7 @@ export async function show({ main, parameters: first, signal, tell }) {
     toggle();
   }, { signal });
   every(1000, count, signal);
-  // Calm at any rate: the list is painted a few times a second, and waits while the pointer moves on it.
+  // Keeps the list readable under load: it is repainted a few times a second, and pauses while the pointer moves over it.
   every(300, () => { if (waiting.length) paint(); }, signal);
   list.addEventListener("pointermove", () => { heldUntil = Date.now() + HOLD_MILLISECONDS; });
 

@@ -121,11 +121,11 @@ impl Answers {
         let message = self
             .next_message()
             .await
-            .unwrap_or_else(|| Err(Status::internal("the call ended without an answer")))?;
+            .unwrap_or_else(|| Err(Status::internal("the call ended without a response")))?;
         match self.next_message().await {
             None => Ok(message),
             Some(Err(status)) => Err(status),
-            Some(Ok(_)) => Err(Status::internal("more than one answer")),
+            Some(Ok(_)) => Err(Status::internal("more than one response")),
         }
     }
 }

@@ -38,7 +38,7 @@ macro_rules! store_proposals {
             fn read(answer: Answer) -> $answer {
                 match answer {
                     Answer::Store(CommandResponse::$variant(answer)) => answer,
-                    other => unreachable!("{} was answered by {other:?}", stringify!($variant)),
+                    other => unreachable!("unexpected response to {}: {other:?}", stringify!($variant)),
                 }
             }
         })*
@@ -66,7 +66,7 @@ impl Proposal for AlarmRequest {
     fn read(answer: Answer) -> Vec<AlarmMember> {
         match answer {
             Answer::Alarms(alarms) => alarms,
-            other => unreachable!("Alarm was answered by {other:?}"),
+            other => unreachable!("unexpected response to Alarm: {other:?}"),
         }
     }
 }

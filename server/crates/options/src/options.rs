@@ -372,7 +372,7 @@ options! {
         .in_file("discovery-config.client.request-timeout");
     discovery_keepalive_time: Duration = O::new(G::Clustering, "discovery-keepalive-time", K::Duration, "2s", "Interval of pings to the discovery service. Less than 10s counts as 10s: members disconnect clients that ping faster.")
         .in_file("discovery-config.client.keepalive-time");
-    discovery_keepalive_timeout: Duration = O::new(G::Clustering, "discovery-keepalive-timeout", K::Duration, "6s", "Time for an answer to such a ping.")
+    discovery_keepalive_timeout: Duration = O::new(G::Clustering, "discovery-keepalive-timeout", K::Duration, "6s", "Timeout for the response to such a ping.")
         .in_file("discovery-config.client.keepalive-timeout");
     discovery_insecure_transport: bool = O::new(G::Clustering, "discovery-insecure-transport", K::Boolean, "true", "Connect to the discovery service without TLS.")
         .in_file("discovery-config.client.secure.insecure-transport");

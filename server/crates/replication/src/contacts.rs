@@ -105,7 +105,7 @@ impl Contacts {
                     %error,
                     "peer became inactive (message send to peer failed)"
                 );
-                event(Level::Error, format!("{remote} stopped answering"));
+                event(Level::Error, format!("{remote} stopped responding"));
             }
             Some(Contact::Silent { .. }) => tracing::warn!(
                 "round-tripper-name" = "ROUND_TRIPPER_RAFT_MESSAGE",

@@ -206,7 +206,7 @@ impl PeerAnswer {
     /// The error of the other member, or a text about a response that cannot be read.
     pub fn read<T: Message + Default>(answer: Bytes) -> Result<T, LeaderCallError> {
         let unreadable = |error: prost::DecodeError| {
-            RequestError::Unknown(format!("another member's answer: {error}"))
+            RequestError::Unknown(format!("another member's response: {error}"))
         };
         match Self::decode(answer).map_err(unreadable)?.outcome {
             Some(Outcome::Value(value)) => Ok(T::decode(value).map_err(unreadable)?),

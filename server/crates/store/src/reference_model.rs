@@ -211,7 +211,7 @@ impl ReferenceModel {
             Command { request: Some(Request::Txn(request.clone())), ..Command::default() };
         match scratch.execute(&command, 0)? {
             CommandResponse::Txn(response) => Ok(response),
-            other => panic!("a transaction answers {other:?}"),
+            other => panic!("unexpected response to a transaction: {other:?}"),
         }
     }
 

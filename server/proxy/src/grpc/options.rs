@@ -33,7 +33,7 @@ pub struct Options {
     /// Ping a member after so long without traffic, to notice that it is gone. 0: never
     #[arg(long, default_value = "0s", value_parser = parse_time)]
     pub dial_keepalive_time: Duration,
-    /// Give a member up when it does not answer a ping for so long
+    /// Disconnect from a member that does not respond to a ping within this time
     #[arg(long, default_value = "20s", value_parser = parse_time)]
     pub dial_keepalive_timeout: Duration,
     /// Ping members also while no call is open
@@ -70,7 +70,7 @@ pub struct Options {
     /// Ping a client after so long without traffic. 0: never
     #[arg(long, default_value = "2h0m0s", value_parser = parse_time)]
     pub grpc_keepalive_interval: Duration,
-    /// Disconnect a client that does not answer a ping for so long. 0: never
+    /// Disconnect a client that does not respond to a ping within this time. 0: never
     #[arg(long, default_value = "20s", value_parser = parse_time)]
     pub grpc_keepalive_timeout: Duration,
     /// Certificate that the proxy shows to the cluster. It must have no common name
@@ -114,7 +114,7 @@ pub struct Options {
     /// Newest TLS version that clients may use: TLS1.2 or TLS1.3. Empty: the newest
     #[arg(long, default_value = "")]
     pub tls_max_version: String,
-    /// Never answer a serializable read with older data than before, whichever member is asked
+    /// Never return older data for a serializable read than before, whichever member serves it
     #[arg(long, action = Set, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true")]
     pub experimental_serializable_ordering: bool,
     /// Log every call, without values, passwords and tokens

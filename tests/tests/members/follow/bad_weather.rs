@@ -160,7 +160,7 @@ async fn a_leader_that_does_not_reach_etcd_hands_over() {
         assert_ne!(cluster.leader().await, lost);
         let refused = cluster.members[lost].client().put("lost", "value").await;
         let refused = refused.unwrap_err();
-        assert!(refused.message().contains("does not answer"), "{refused}");
+        assert!(refused.message().contains("does not respond"), "{refused}");
         assert_eq!(source.client().get("lost").await.unwrap().0, None);
     })
     .await;

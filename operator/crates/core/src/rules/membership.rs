@@ -181,7 +181,7 @@ pub(crate) fn promote_learner(context: &Context<'_>) -> Option<Step> {
             // A voter that is down must not wait for a learner that may never respond.
             None if context.class == Class::Degraded => return None,
             None => {
-                let why = with_cause(context, "the learner does not answer", member);
+                let why = with_cause(context, "the learner does not respond", member);
                 Step::hold(Part::Members, why)
             }
         },

@@ -144,7 +144,7 @@ fn change_following(context: &Context<'_>, task: &TaskObservation) -> Option<Ste
             return Some(finish(task, JobPhase::Failed, why));
         }
         if !is_alone && follow.lag_revisions.is_none() {
-            let why = "clients could not use this cluster: the followed one does not answer";
+            let why = "clients could not use this cluster: the followed one does not respond";
             return Some(finish(task, JobPhase::Failed, why));
         }
         let take = TaskStep::TakeConnections(wanted.service.clone());

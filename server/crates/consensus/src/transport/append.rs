@@ -282,7 +282,7 @@ impl Link {
                 Ok(Err(StreamAppendError::HigherVote(vote_from_message(vote))))
             }
             Some(Outcome::Failed(reason)) => Err(reason),
-            None => Err("an answer without a result".into()),
+            None => Err("a response without a result".into()),
         }
     }
 }

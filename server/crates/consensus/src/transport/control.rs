@@ -146,7 +146,7 @@ pub(crate) fn vote_answer_from_message(
     message: peer::VoteAnswer,
 ) -> Result<VoteResponse<TypeConfig>, String> {
     Ok(VoteResponse {
-        vote: vote_from_message(message.vote.ok_or("a vote answer without a vote")?),
+        vote: vote_from_message(message.vote.ok_or("a vote response without a vote")?),
         vote_granted: message.granted,
         last_log_id: message.last_log.map(log_id_from_message),
     })

@@ -135,7 +135,7 @@ impl Dialer {
                     DialError::Unreachable(format!("{address}: {reason}"))
                 }
                 Err(_) => DialError::Unreachable(format!(
-                    "{address}: no answer within {:?}",
+                    "{address}: no response within {:?}",
                     self.timeouts.connect
                 )),
             };

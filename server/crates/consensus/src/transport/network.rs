@@ -72,7 +72,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         let input = Box::pin(futures::stream::once(async { rpc }));
         let mut answers = self.append.stream(input).await?;
         let answer =
-            answers.next().await.ok_or_else(|| unreachable("the append has no answer"))??;
+            answers.next().await.ok_or_else(|| unreachable("the append got no response"))??;
         Ok(answer.into())
     }
 

@@ -150,7 +150,7 @@ impl Peers {
         let link = self.link(member);
         let timeout = link.answer_timeout();
         if let Err(error) = link.control(method::PING, Bytes::new(), timeout).await {
-            tracing::debug!(peer = format_args!("{member:x}"), %error, "no answer to a ping");
+            tracing::debug!(peer = format_args!("{member:x}"), %error, "no response to a ping");
         }
     }
 

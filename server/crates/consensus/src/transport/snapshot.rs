@@ -134,7 +134,7 @@ async fn transfer(
             Some(Outcome::Working(_)) => {}
             Some(Outcome::Vote(vote)) => return Ok(vote_from_message(vote)),
             Some(Outcome::Failed(reason)) => return Err(io::Error::other(reason)),
-            None => return Err(io::Error::other("an answer without a result")),
+            None => return Err(io::Error::other("a response without a result")),
         }
     }
 }

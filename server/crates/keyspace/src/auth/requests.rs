@@ -198,7 +198,7 @@ impl Keyspace {
     ) -> Result<AuthApplied, RequestError> {
         match self.execute(request, credentials).await? {
             Answer::Auth(applied) => Ok(applied),
-            other => unreachable!("a command of users and roles was answered by {other:?}"),
+            other => unreachable!("unexpected response to a user or role command: {other:?}"),
         }
     }
 

@@ -139,7 +139,7 @@ impl PeerHandler for PeerService {
                 };
                 tokio::time::timeout(limit, answer(member, from, call, body))
                     .await
-                    .map_err(|_| format!("no answer to {call:?} within {limit:?}"))?
+                    .map_err(|_| format!("no response to {call:?} within {limit:?}"))?
             };
             match call {
                 PeerCall::Ping | PeerCall::ServerVersion | PeerCall::Propose => answer.await,

@@ -91,9 +91,9 @@ metrics! {
         _ = gauge("process_virtual_memory_max_bytes",
             "Largest address space that the process may have, in bytes (`ulimit -v`).");
         scrapes_in_flight: IntGauge = gauge("promhttp_metric_handler_requests_in_flight",
-            "Requests for /metrics that are being answered now.");
+            "Requests for /metrics that are being served now.");
         scrapes: IntCounterVec = counter("promhttp_metric_handler_requests_total",
-            "Requests for /metrics, by the status code of the answer.").labels(&["code"]);
+            "Requests for /metrics, by the status code of the response.").labels(&["code"]);
     }
     "Requests of clients" {
         _ = counter("etcd_network_client_grpc_received_bytes_total",
@@ -199,7 +199,7 @@ metrics! {
         linearizable_read_wait: Histogram = histogram("metastore_linearizable_read_wait_seconds", exponential(0.0001, 16),
             "Time that linearizable reads waited for the confirmation of the leader and for this member to catch up, in seconds.");
         _ = gauge("metastore_peer_append_round_trip_seconds",
-            "Moving average of the time from an append or a heartbeat to its answer, in seconds.").labels(&["To"]);
+            "Moving average of the time from an append or a heartbeat to its response, in seconds.").labels(&["To"]);
         _ = counter("metastore_peer_connections_refused_total",
             "Connections of peers that were refused: foreign cluster, removed member, wrong address.");
         _ = counter("metastore_peer_entries_sent_total", "Entries sent to another member.").labels(&["To"]);
