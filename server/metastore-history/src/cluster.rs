@@ -24,7 +24,7 @@ use tokio::time::{Instant, timeout};
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Status, Streaming};
 
-use crate::format::{Event, Position};
+use crate::format::{Event, History, Position};
 use crate::selection::{Selection, State, detached};
 
 /// A call fails if the cluster sends nothing for this long.
@@ -244,6 +244,32 @@ impl Cluster {
     /// Whether the cluster has this position in its history.
     pub async fn has_position(&self, position: Position) -> anyhow::Result<bool> {
         Ok(self.position(position.revision).await? == Some(position))
+    }
+
+    /// Whether a revision of this file is another one in the cluster. Compacted revisions cannot differ.
+    pub async fn contradicts(&self, kept: &History) -> anyhow::Result<bool> {
+        let (all, last) = (KeyRange::all(), kept.last_revision());
+        let mut next = kept.follows.revision + 1;
+        let mut watch = self.watch(&all, next).await?;
+        while next <= last {
+            match timeout(SILENCE, watch.next()).await.context("the watch sends nothing")? {
+                Ok(events) => {
+                    let end = events.last().map_or(last, Event::revision).min(last);
+                    let is_compared = |event: &&Event| (next..=end).contains(&event.revision());
+                    let ours = kept.events().filter(is_compared).map(|event| &event.pair);
+                    if !ours.eq(events.iter().filter(is_compared).map(|event| &event.pair)) {
+                        return Ok(true);
+                    }
+                    next = end + 1;
+                }
+                Err(error) => {
+                    let Some(Compacted(oldest)) = error.downcast_ref() else { return Err(error) };
+                    next = oldest + 1;
+                    watch = self.watch(&all, next).await?;
+                }
+            }
+        }
+        Ok(false)
     }
 
     /// Watches a range from a revision on, with previous values.

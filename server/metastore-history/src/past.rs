@@ -253,7 +253,7 @@ impl Search<'_> {
             (_, Some(damage)) => Err(damage),
         };
         let mut joint = match (&end, may_use_cluster) {
-            (Ok(end), true) => self.joint(end).await,
+            (Ok(end), true) => self.joint(newest, end).await,
             _ => Joint::Foreign,
         };
         // The cluster may still have revisions from before the first timeline.
@@ -371,9 +371,14 @@ impl Search<'_> {
     }
 
     /// Compares the end of a history with the cluster.
-    async fn joint(&self, end: &End) -> Joint {
+    async fn joint(&self, timeline: &Timeline, end: &End) -> Joint {
         match self.cluster.position(end.position.revision).await {
-            Ok(Some(position)) if position == end.position => Joint::Continues,
+            Ok(Some(position))
+                if position == end.position
+                    && !timeline.is_contradicted(self.cluster, position.revision).await =>
+            {
+                Joint::Continues
+            }
             Ok(None) => match self.cluster.header(&self.selection.origin()).await {
                 Ok(now)
                     if now.cluster_id == end.position.cluster_id

@@ -1,12 +1,15 @@
 //! Reads a timeline: a part of the kept history without a hole.
 
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use futures::{StreamExt, stream};
 use metastore_object_stores::artifact::OTHER_KEY;
+use tokio::time::timeout;
 
 use crate::bucket::{Begin, Bucket, ChangeFile, Seen, SnapshotFile, Unreadable};
+use crate::cluster::Cluster;
 use crate::format::{Changes, Event, History, Position};
 use crate::snapshot::Snapshot;
 use crate::text::{Moment, SECOND_MS, later, time};
@@ -20,6 +23,9 @@ const LISTINGS_MAX: usize = 3;
 /// The time of a change is recorded as a span. If the requested time is inside a span up to this long, the change counts as later
 /// than it. Inside a longer span, the request fails.
 const UNCERTAINTY_MAX_MS: i64 = 5 * SECOND_MS;
+/// How many revisions [`Timeline::is_contradicted`] compares, and its timeout.
+const COMPARED_REVISIONS: i64 = 256;
+const COMPARE_TIMEOUT: Duration = Duration::from_secs(10);
 const TOO_OLD: &str = "the moment is older than the kept history; `status` shows its start";
 
 /// The end of a timeline.
@@ -172,6 +178,28 @@ impl Timeline {
             }
         }
         Ok(None)
+    }
+
+    /// Whether the cluster has other changes than this timeline shortly before a revision. Equal positions do not rule that out:
+    /// after a restore, the release of a lock can get the same revision again. False if they cannot be compared.
+    pub async fn is_contradicted(&self, cluster: &Cluster, revision: i64) -> bool {
+        let compare = async {
+            let after = self.oldest_revision().max(revision - COMPARED_REVISIONS);
+            let mut kept: Option<History> = None;
+            let add = |history| {
+                match &mut kept {
+                    Some(kept) => kept.append(history),
+                    None => kept = Some(history),
+                }
+                Ok(())
+            };
+            self.read(after, revision, add).await?;
+            match kept {
+                Some(kept) => cluster.contradicts(&kept).await,
+                None => Ok(false),
+            }
+        };
+        matches!(timeout(COMPARE_TIMEOUT, compare).await, Ok(Ok(true)))
     }
 
     /// Returns the files that can have changes after one revision and up to another.

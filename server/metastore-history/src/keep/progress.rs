@@ -38,9 +38,11 @@ pub struct Progress {
     pub stored: Option<(u32, End)>,
     /// The history is complete up to this time, according to the uploaded files. The time in `stored` can be later.
     pub uploaded_ms: i64,
+    /// The start of the newest watch, until the changes before it are compared with the cluster's.
+    pub unchecked_start: Option<Position>,
     /// Whether another keeper has written the last file.
     pub is_spare: bool,
-    /// Total size of the files of changes that this process has written.
+    /// Total size of the files of changes that this process has written, or found written by another keeper.
     pub uploaded_bytes: u64,
     /// Timelines that this process has begun. Their numbers are not enough: after the bucket is emptied, a number is used again.
     pub timelines_begun: u32,

@@ -101,6 +101,7 @@ impl Recorder<'_> {
         }
         let start = self.file.get_or_insert_default().follows;
         let mut watch = cluster.watch(&all, start.revision + 1).await?;
+        self.keeper.progress.lock().unchecked_start = Some(start);
         self.end_file().await;
 
         let mut polls = pin!(stream::repeat(()).then(|()| async {

@@ -161,6 +161,13 @@ impl<'a> Uploader<'a> {
                 self.ensure_alone(number, "the store ignores If-None-Match; run only one keeper")
                     .await?;
             }
+            let end = match end {
+                Ok(end) if self.hides_restore(number, end, &file).await? => Err(format!(
+                    "the cluster was restored: its revisions before {} differ from the kept ones",
+                    end.position.revision
+                )),
+                end => end,
+            };
             if let Ok(end) = end {
                 let revision = end.position.revision;
                 let continues = file.position(revision) == Some(end.position);
@@ -217,6 +224,22 @@ impl<'a> Uploader<'a> {
             progress.timelines_begun += 1;
             (self.newest, self.seen_ms) = (None, 0);
         }
+    }
+
+    /// Whether the first file of a watch fits the end of a timeline only by chance, because the cluster was restored meanwhile.
+    async fn hides_restore(&self, number: u32, end: End, file: &History) -> anyhow::Result<bool> {
+        let Keeper { bucket, cluster, progress, .. } = self.keeper;
+        let start = file.follows;
+        if start != end.position || progress.lock().unchecked_start != Some(start) {
+            return Ok(false);
+        }
+        if let Some(timeline) = Timeline::open(bucket, number).await?
+            && timeline.is_contradicted(cluster, start.revision).await
+        {
+            return Ok(true);
+        }
+        progress.lock().unchecked_start.take_if(|unchecked| *unchecked == start);
+        Ok(false)
     }
 
     /// Whether a timeline has a position. Two clusters can have the same id and revisions.

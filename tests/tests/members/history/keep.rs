@@ -365,13 +365,28 @@ async fn a_time_during_a_pause_of_the_keeper_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restored_cluster_begins_a_timeline_also_with_the_same_id_and_revision() {
+    restore_behind_the_keeper(false).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restored_cluster_begins_a_timeline_also_with_the_same_last_change() {
+    restore_behind_the_keeper(true).await;
+}
+
+async fn restore_behind_the_keeper(ends_alike: bool) {
     within(async {
         let mut setup = Setup::new().await;
         let file = setup.path("backup.db");
         setup.put("a", "common").await;
         setup.control(&["snapshot", "save", &file]);
         let keeper = setup.kept(&[]).await;
-        let revision = setup.put_kept("a", "first life").await;
+        let last_key = if ends_alike { "lock" } else { "a" };
+        let live = async |setup: &Setup, life| {
+            setup.put("a", life).await;
+            setup.put(last_key, if ends_alike { "" } else { life }).await
+        };
+        let revision = live(&setup, "first life").await;
+        setup.until_kept(revision).await;
         keeper.signal(Signal::STOP);
         setup.member.kill();
         let utility = match subject() {
@@ -380,7 +395,7 @@ async fn a_restored_cluster_begins_a_timeline_also_with_the_same_id_and_revision
         };
         setup.member = restored(&utility, &file, setup.member.builder().clone()).await;
         setup.client = setup.member.client();
-        assert_eq!(setup.put("a", "second life").await, revision);
+        assert_eq!(live(&setup, "second life").await, revision);
         keeper.signal(Signal::CONT);
         keeper.until_logged("the cluster was restored: its revision").await;
         setup.until_kept(revision).await;
