@@ -102,7 +102,7 @@ enum Command {
         /// The kept history: the --to of `keep`
         #[arg(long, value_name = "LOCATION")]
         from: String,
-        /// Read every file of changes, to find damaged and missing ones. Snapshots are not checked; use `export` to test one
+        /// Read every file, to find damaged and missing ones
         #[arg(long)]
         verify: bool,
     },
@@ -268,7 +268,8 @@ async fn run(flags: Flags) -> anyhow::Result<()> {
         }
         Command::Keep(flags) => keep::run(flags, endpoints, options?, key).await,
         Command::Status { from, verify } => {
-            let status = status::Status::read(&bucket(&from)?, verify).await?;
+            let folder = verify.then_some(scratch_folder.as_path());
+            let status = status::Status::read(&bucket(&from)?, folder).await?;
             print(prints_json, &status, &status.lines().join("\n"))?;
             anyhow::ensure!(status.error.is_empty(), status.error);
             Ok(())

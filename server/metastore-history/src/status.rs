@@ -1,5 +1,7 @@
 //! `status`: shows the time span that a kept history covers.
 
+use std::path::Path;
+
 use serde::Serialize;
 
 use crate::bucket::Bucket;
@@ -73,8 +75,8 @@ impl Status {
         self.lag_seconds = seconds_since(end.complete_ms);
     }
 
-    /// Reads the state from the bucket. With `verifies` it reads all files of changes.
-    pub async fn read(bucket: &Bucket, verifies: bool) -> anyhow::Result<Self> {
+    /// Reads the state from the bucket. With a scratch folder it also verifies all files.
+    pub async fn read(bucket: &Bucket, scratch_folder: Option<&Path>) -> anyhow::Result<Self> {
         let timelines = Timeline::chosen(bucket, None).await?;
         let mut status = Self::of(&timelines);
         for (position, timeline) in timelines.iter().enumerate() {
@@ -86,11 +88,8 @@ impl Status {
             let shown = &mut status.timelines[position];
             (shown.until, shown.revision) = (status.until.clone(), Some(status.revision));
             let mut fault = damage.map(anyhow::Error::from);
-            if verifies && fault.is_none() {
-                fault = timeline
-                    .read(timeline.oldest_revision(), end.position.revision, |_| Ok(()))
-                    .await
-                    .err();
+            if let (None, Some(folder)) = (&fault, scratch_folder) {
+                fault = timeline.verify(end.position.revision, folder).await.err();
             }
             if let Some(fault) = fault {
                 status.error =

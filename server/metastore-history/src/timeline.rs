@@ -22,7 +22,7 @@ const OVERLAP_FILES: usize = 2;
 const LISTINGS_MAX: usize = 3;
 /// The time of a change is recorded as a span. If the requested time is inside a span up to this long, the change counts as later
 /// than it. Inside a longer span, the request fails.
-const UNCERTAINTY_MAX_MS: i64 = 5 * SECOND_MS;
+const UNCERTAINTY_MAX_MS: i64 = 2 * SECOND_MS;
 /// How many revisions [`Timeline::is_contradicted`] compares, and its timeout.
 const COMPARED_REVISIONS: i64 = 256;
 const COMPARE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -282,6 +282,17 @@ impl Timeline {
             after + 1,
             advice.unwrap_or_default()
         )
+    }
+
+    /// Reads all changes up to a revision, and all snapshots.
+    pub async fn verify(&self, until: i64, scratch_folder: &Path) -> anyhow::Result<()> {
+        self.read(self.oldest_revision(), until, |_| Ok(())).await?;
+        ensure!(!self.snapshots.is_empty(), "it has no snapshot, so no moment can be exported");
+        let Bucket { store, key } = &self.bucket;
+        for file in &self.snapshots {
+            Snapshot::download(store, &file.name, key.clone(), scratch_folder).await?;
+        }
+        Ok(())
     }
 
     /// Returns the newest revision at a time, which must not be after the end.

@@ -347,7 +347,7 @@ async fn a_time_during_a_pause_of_the_keeper_is_refused() {
         setup.kept(&[]).await.stop();
         let revision = setup.put("a", "").await;
         // Longer than the uncertainty that is accepted.
-        sleep(Duration::from_secs(6)).await;
+        sleep(Duration::from_secs(3)).await;
         let _keeper = setup.kept(&[]).await;
         let refusal = eventually("the time is kept", LIMIT, || async {
             let since = setup.log("a")[0]["time"].as_str().unwrap().to_owned();
@@ -443,6 +443,14 @@ async fn a_damaged_or_missing_file_is_named_and_the_next_snapshot_ends_it() {
         for value in ["2", "3", "4", "5"] {
             setup.put_kept("a", value).await;
         }
+        let verify = ["status", "--verify", &setup.from()];
+        setup.run(&verify);
+        let snapshot = setup.files("000001/snapshots").remove(0);
+        let whole = fs::read(&snapshot).unwrap();
+        fs::write(&snapshot, &whole[..whole.len() / 2]).unwrap();
+        setup.refuses(&verify, "000001/snapshots/");
+        fs::write(&snapshot, whole).unwrap();
+
         let files = setup.files("000001/changes");
         let mut damaged = fs::read(&files[1]).unwrap();
         let middle = damaged.len() / 2;
@@ -451,7 +459,7 @@ async fn a_damaged_or_missing_file_is_named_and_the_next_snapshot_ends_it() {
         assert_has(&setup.exported("5").unwrap_err(), "lacks the revisions 3 to 3: cannot read");
         fs::remove_file(&files[1]).unwrap();
         setup.refuses(&["log", "key=a", &setup.from()], "lacks the revisions 3 to 3");
-        setup.refuses(&["status", "--verify", &setup.from()], "lacks the revisions 3 to 3");
+        setup.refuses(&verify, "lacks the revisions 3 to 3");
         assert_eq!(setup.exported("2"), Ok(2));
 
         // Only a snapshot has the users, so a new user makes one.
