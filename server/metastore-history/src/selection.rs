@@ -9,6 +9,7 @@ use metastore_revision_model::{KeyRange, prefix_end};
 
 use crate::format::Event;
 use crate::kubernetes::{DEFINITIONS, NAMESPACES, Registry};
+use crate::text::printable;
 
 /// The selected keys at one revision.
 pub type State = BTreeMap<Bytes, KeyValue>;
@@ -33,6 +34,8 @@ pub fn detached(pair: &KeyValue) -> KeyValue {
 #[derive(Clone, Debug)]
 pub struct Selection {
     /// As the user wrote it.
+    pub argument: Vec<u8>,
+    /// The same, for messages.
     pub text: String,
     pub registry: Registry,
     /// The key of the Namespace or of the CustomResourceDefinition.
@@ -71,7 +74,14 @@ impl Selection {
         } else {
             bail!("{shown}: use namespace/NAME, crd/PLURAL.GROUP, key=KEY or prefix=PREFIX");
         };
-        Ok(Self { text: shown.into_owned(), registry, root, range, namespace })
+        Ok(Self {
+            argument: text.to_vec(),
+            text: printable(text),
+            registry,
+            root,
+            range,
+            namespace,
+        })
     }
 
     pub fn contains(&self, key: &[u8]) -> bool {

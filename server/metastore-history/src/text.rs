@@ -46,10 +46,14 @@ pub fn printable(bytes: &[u8]) -> String {
     }
 }
 
-/// Quotes a text as one shell argument.
-pub fn shell_word(text: &str) -> String {
+/// Quotes bytes as one argument for bash.
+pub fn shell_word(bytes: &[u8]) -> String {
+    let text = printable(bytes);
+    if text.as_bytes() != bytes {
+        return format!("$'{text}'");
+    }
     match text.chars().all(|c| c.is_ascii_alphanumeric() || "/=:.,_-+@%".contains(c)) {
-        true => text.to_owned(),
+        true => text,
         false => format!("'{}'", text.replace('\'', r"'\''")),
     }
 }

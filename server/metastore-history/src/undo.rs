@@ -47,6 +47,7 @@ const SENDS_MAX: usize = 5;
 const SHOWN_MAX: usize = 8;
 
 const WRITTEN_SINCE: &str = "a client has written them since the plan";
+const OUTDATED: &str = "their lease, owner, namespace or definition has gone since the plan";
 
 /// The flags of `undo`.
 #[derive(Default, clap::Args)]
@@ -190,12 +191,38 @@ impl Undo<'_> {
             if !["yes", "y"].contains(&reply.trim().to_lowercase().as_str()) {
                 bail!("nothing was written; type yes, or give --yes");
             }
+            if root.is_none() {
+                self.drop_outdated(&past, &mut plan).await?;
+            }
         }
-        let written = self.carry_out(&past, plan, root).await;
+        let written = self.carry_out(&past, plan.writes, root).await;
+        // Before the long comparison, which the user may interrupt.
         if let Some(revision) = self.report.take_back_revision {
-            self.say(&format!("take it back with: {}", self.take_back(&past, revision)));
+            let command = self.take_back(&past, &present, revision);
+            self.say(&format!("take it back with: {command}"));
         }
-        written
+        let mut created = written?;
+        created.retain(|write| write.action == Action::Create);
+        let is_in_danger = root.is_some() || created.iter().any(|write| write.may_have_owner);
+        if is_in_danger && !flags.compare_after.is_zero() && !self.is_deleted(&past.state) {
+            let known = plan.left.get(REPLACED).map_or(&[][..], Vec::as_slice);
+            self.repair(&past, created, root, known).await?;
+        }
+        Ok(())
+    }
+
+    /// Takes the writes out of a plan that a new plan does not have. The user may have confirmed it much later, and the condition
+    /// of a write covers only its own key.
+    async fn drop_outdated(&mut self, past: &Past, plan: &mut Plan) -> anyhow::Result<()> {
+        let (new, present) = self.plan(past, &self.flags.choices).await?;
+        let keys: BTreeSet<_> = new.writes.into_iter().map(|write| write.key).collect();
+        let is_outdated = |write: &mut Write| {
+            let revision = present.get(&write.key).map_or(0, |pair| pair.mod_revision);
+            revision == write.present_revision && !keys.contains(&write.key)
+        };
+        let outdated = plan.writes.extract_if(.., is_outdated).map(|write| write.item).collect();
+        self.name_failures(Failures::from([(OUTDATED.to_owned(), outdated)]));
+        Ok(())
     }
 
     async fn plan(&self, past: &Past, choices: &Choices) -> anyhow::Result<(Plan, State)> {
@@ -206,10 +233,10 @@ impl Undo<'_> {
         ))
     }
 
-    fn take_back(&self, past: &Past, revision: i64) -> String {
+    /// Returns the command that goes back to `revision`, when the selected keys were `before`.
+    fn take_back(&self, past: &Past, before: &State, revision: i64) -> String {
         let Flags { command_name, choices, source, repeated, .. } = self.flags;
-        let mut words =
-            vec![self.selection.text.clone(), format!("--at={revision}"), "--exact".to_owned()];
+        let mut words = vec![format!("--at={revision}"), "--exact".to_owned()];
         if command_name.is_none() {
             // In another history, this revision has other keys.
             words.extend(
@@ -224,13 +251,18 @@ impl Undo<'_> {
         if self.selection.registry.0 != "/registry/" {
             words.push(format!("--kubernetes-prefix={}", self.selection.registry.0));
         }
-        for (flag, names) in [("with", &choices.with), ("without", &choices.without)] {
+        // A root is deleted with all its objects.
+        let deletes_root =
+            self.selection.root.as_ref().is_some_and(|key| !before.contains_key(key));
+        let without = if deletes_root { &Vec::new() } else { &choices.without };
+        for (flag, names) in [("with", &choices.with), ("without", without)] {
             words.extend((!names.is_empty()).then(|| format!("--{flag}={}", names.join(","))));
         }
-        let words: Vec<_> = words.iter().map(|word| shell_word(word)).collect();
+        let words: Vec<_> = words.iter().map(|word| shell_word(word.as_bytes())).collect();
         format!(
-            "{} {}",
+            "{} {} {}",
             command_name.as_deref().unwrap_or("metastore-history undo"),
+            shell_word(&self.selection.argument),
             words.join(" ")
         )
     }
@@ -329,14 +361,14 @@ impl Undo<'_> {
         }
     }
 
-    /// Executes a plan. `marked_root` is the key of a Namespace or definition that is still being deleted.
+    /// Executes the writes of a plan, and returns those that are done. `marked_root` is the key of a Namespace or definition that
+    /// is still being deleted.
     async fn carry_out(
         &mut self,
         past: &Past,
-        plan: Plan,
+        mut writes: Vec<Write>,
         marked_root: Option<&Bytes>,
-    ) -> anyhow::Result<()> {
-        let Plan { mut writes, left, .. } = plan;
+    ) -> anyhow::Result<Vec<Write>> {
         let started = Instant::now();
         let mut done = Vec::new();
         for tries in 1.. {
@@ -362,14 +394,7 @@ impl Undo<'_> {
             count(done.len(), "key"),
             started.elapsed().as_secs_f64()
         ));
-
-        done.retain(|write| write.action == Action::Create);
-        let is_in_danger = marked_root.is_some() || done.iter().any(|write| write.may_have_owner);
-        if is_in_danger && !self.flags.compare_after.is_zero() && !self.is_deleted(&past.state) {
-            let known = left.get(REPLACED).map_or(&[][..], Vec::as_slice);
-            self.repair(past, done, marked_root, known).await?;
-        }
-        Ok(())
+        Ok(done)
     }
 
     /// Plans only the keys that are missing now.

@@ -175,6 +175,18 @@ impl Setup {
         assert_has(&self.attempt(arguments).expect_err("the command must fail"), text);
     }
 
+    /// Lets bash run the command that an undo has printed to take it back.
+    #[track_caller]
+    fn take_back(&self, output: &str) {
+        let prefix = "take it back with: metastore-history ";
+        let arguments = output.lines().find_map(|line| line.strip_prefix(prefix)).unwrap();
+        let program = self.command(&[]);
+        let variables = program.get_envs().filter_map(|(name, value)| Some((name, value?)));
+        let mut bash = Command::new("bash");
+        bash.args(["-c", &format!("$0 {arguments} --yes")]).arg(program.get_program());
+        outcome(bash.envs(variables)).unwrap();
+    }
+
     /// Runs metastorectl.
     #[track_caller]
     fn control(&self, arguments: &[&str]) {

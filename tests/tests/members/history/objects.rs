@@ -109,6 +109,9 @@ async fn a_namespace_comes_back_with_owners_first_and_without_orphans() {
         }
         assert_eq!(waves, [0, 0, 0, 1, -1, -1, -1, -1, 0, 0, 0, -1, 0, -1], "{text}");
         assert_eq!(setup.written("example.com/shop/one").await, None);
+
+        setup.take_back(&text);
+        assert_eq!(setup.written("namespaces/shop").await, None);
     })
     .await;
 }

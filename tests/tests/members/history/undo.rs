@@ -1,6 +1,8 @@
 //! `undo` and `log` of plain keys, from the cluster and from snapshot files.
 
+use std::ffi::OsString;
 use std::io::{BufRead, BufReader, Read, Write};
+use std::os::unix::ffi::OsStringExt;
 
 use super::*;
 
@@ -37,9 +39,7 @@ async fn a_deleted_prefix_comes_back_and_the_undo_can_be_undone() {
         assert_eq!(setup.keys("a/").await, expected);
         assert_eq!(setup.revision().await, untouched + 1, "one transaction has all keys");
 
-        let (_, back) =
-            done.trim_end().split_once("take it back with: metastore-history ").unwrap();
-        setup.run(&back.split(' ').chain(["--yes"]).collect::<Vec<_>>());
+        setup.take_back(&done);
         assert_eq!(setup.keys("a/").await, before);
 
         setup.run(&["undo", "prefix=a/", "--exact", "--yes", &format!("--at={}", deleted - 1)]);
@@ -54,6 +54,22 @@ async fn a_deleted_prefix_comes_back_and_the_undo_can_be_undone() {
         let changes: Vec<_> =
             log.lines().map(|line| line.split_whitespace().nth(2).unwrap()).collect();
         assert_eq!(changes, ["create", "delete", "create", "delete", "create"], "{log}");
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_undo_of_a_key_of_any_bytes_can_be_undone() {
+    within(async {
+        let setup = Setup::new().await;
+        let key = b"a'\\ \n\xff";
+        setup.client.put(&key[..], "old").await.unwrap();
+        setup.delete_prefix("a").await;
+        let what = OsString::from_vec([b"key=", &key[..]].concat());
+        let done = outcome(setup.command(&["undo", "--yes"]).arg(what)).unwrap();
+        assert!(setup.client.get(&key[..]).await.unwrap().0.is_some());
+        setup.take_back(&done);
+        assert!(setup.client.get(&key[..]).await.unwrap().0.is_none());
     })
     .await;
 }
@@ -84,7 +100,7 @@ async fn a_key_that_a_client_writes_after_the_plan_stays() {
         output.read_to_string(&mut text).unwrap();
         assert!(!undo.wait().unwrap().success(), "{text}");
         assert_has(&text, "a/2: a client has written them since the plan");
-        assert_has(&text, "a/3: etcdserver: requested lease not found");
+        assert_has(&text, "a/3: their lease, owner, namespace or definition has gone");
         let values: Vec<_> = setup
             .keys("a/")
             .await
