@@ -48,7 +48,7 @@ impl std::fmt::Display for Refusal {
         let advice = match self.0.message() {
             text if text == EtcdError::UserEmpty.text() => "; give --user",
             text if text == EtcdError::PermissionDenied.text() => {
-                "; the user must be allowed to read the keys, and for `keep` have the role root"
+                "; `log` must read the keys, `undo` also write them, and `keep` needs the role root"
             }
             _ if metastore_client::is_unsent(&self.0) => "; check --endpoints, --cacert and --cert",
             _ => "",

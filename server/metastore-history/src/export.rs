@@ -64,6 +64,12 @@ pub struct Exported {
 }
 
 pub async fn run(flags: Flags, bucket: &Bucket, scratch_folder: &Path) -> anyhow::Result<Exported> {
+    // The file is replaced by a rename, which would destroy a link or a device.
+    ensure!(
+        flags.file.symlink_metadata().map_or(true, |found| found.is_file()),
+        "{} is no regular file; give another name",
+        flags.file.display()
+    );
     let folder = flags.file.parent().filter(|folder| !folder.as_os_str().is_empty());
     let output = tempfile::NamedTempFile::new_in(folder.unwrap_or(Path::new(".")));
     let mut output = output.with_context(|| format!("cannot write {}", flags.file.display()))?;

@@ -18,6 +18,8 @@ use crate::timeline::{End, Timeline, locate};
 
 /// Files that the search for a deletion reads first. Each further step reads four times as many.
 const FIRST_FILES: usize = 64;
+/// A series of deletions may have begun before the end of the history. The search in the cluster begins so many revisions earlier.
+const RUN_REVISIONS: i64 = 10_000;
 
 /// The selected keys at a moment.
 #[derive(Default)]
@@ -211,23 +213,37 @@ impl Search<'_> {
         }
     }
 
-    /// Reads a snapshot. The default is its newest revision, or the one before the root's deletion if that had begun.
+    /// Reads a snapshot. The default is its newest revision. If the selection was deleted by then, it is the one before the
+    /// deletion.
     async fn in_snapshot(
         &self,
         snapshot: &Snapshot,
         revision: Option<i64>,
     ) -> anyhow::Result<Past> {
         let mut past = Past { revision: revision.unwrap_or(snapshot.revision), ..Past::default() };
-        if let (None, Some(root)) = (revision, &self.selection.root) {
-            let mut steps = Vec::new();
+        if revision.is_none() {
+            let (origin, mut steps) = (self.selection.origin(), Vec::new());
+            let deletions = Self { is_exact: false, ..*self };
             let state = snapshot.replay(self.selection, past.revision, |event| {
-                steps.extend((event.pair.key == root).then(|| self.step(event, None)));
+                steps.extend(origin.contains(&event.pair.key).then(|| deletions.step(event, None)));
             })?;
-            let is_deleted =
-                state.get(root).is_none_or(|pair| self.selection.registry.is_marked(pair));
-            match self.last(&steps).await?.filter(|_| is_deleted) {
-                Some(before) => past = before,
-                None => return Ok(Past { state, ..past }),
+            let is_deleted = match &self.selection.root {
+                Some(root) => {
+                    state.get(root).is_none_or(|pair| self.selection.registry.is_marked(pair))
+                }
+                None => state.is_empty(),
+            };
+            match self.last(&steps).await? {
+                Some(before) if is_deleted => past = before,
+                before => {
+                    if let Some(Past { revision, cause: Some(cause), .. }) = before
+                        && revision >= snapshot.compact_revision
+                    {
+                        past.warnings
+                            .push(format!("{cause}; --at={revision} goes back before that"));
+                    }
+                    return Ok(Past { state, ..past });
+                }
             }
         }
         let (oldest, newest) = (snapshot.compact_revision.max(1), snapshot.revision);
@@ -285,7 +301,10 @@ impl Search<'_> {
                 let mut found = None;
                 if joint != Joint::Foreign {
                     let oldest;
-                    (found, oldest) = self.last_in_cluster(position.revision + 1).await?;
+                    let first = (position.revision - RUN_REVISIONS).max(1);
+                    (found, oldest) = self.last_in_cluster(first).await?;
+                    // The history knows the time of an earlier one.
+                    found.take_if(|past| past.revision < position.revision);
                     if oldest > position.revision + 1 {
                         joint = Joint::Compacted;
                     }

@@ -58,10 +58,14 @@ pub struct Snapshot {
 
 impl Snapshot {
     pub fn open(path: &Path) -> anyhow::Result<Self> {
-        if let DigestCheck::Wrong { .. } = digest::check(path)? {
+        let check = digest::check(path)?;
+        if let DigestCheck::Wrong { .. } = check {
             bail!("{} is damaged: its digest is wrong; take another copy", path.display());
         }
         let file = BoltFile::open(path)?;
+        if let DigestCheck::Absent = check {
+            eprintln!("{} has no digest, so damaged values cannot be noticed", path.display());
+        }
         let compacted = file.row("meta", COMPACT_ROWS[0])?.and_then(|row| Revision::from_key(&row));
         let compact_revision = compacted.map_or(0, |(revision, _)| revision.main);
         let mut snapshot = Self { file, revision: 0, compact_revision };

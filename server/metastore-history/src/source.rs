@@ -42,6 +42,10 @@ impl Flags {
             let bucket = Bucket { store: Location::parse(from)?.open()?, key };
             return Ok(Source::Kept(Timeline::chosen(&bucket, self.timeline).await?));
         }
+        anyhow::ensure!(
+            self.timeline.is_none(),
+            "a snapshot file has no timelines; omit --timeline"
+        );
         if !is_packed && !is_remote {
             return Ok(Source::Snapshot(Snapshot::open(Path::new(from))?));
         }

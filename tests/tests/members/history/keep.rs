@@ -216,6 +216,23 @@ async fn a_new_history_hides_no_deletion_that_the_cluster_has() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn deletions_on_both_sides_of_the_history_s_end_are_named() {
+    within(async {
+        let setup = Setup::new().await;
+        setup.put("a/1", "").await;
+        let whole = setup.put("a/2", "").await;
+        let keeper = setup.kept(&[]).await;
+        setup.until_kept(setup.delete_prefix("a/1").await).await;
+        keeper.stop();
+        setup.delete_prefix("a/2").await;
+        let plan = setup.run(&["undo", "prefix=a/", &setup.from(), "--dry-run"]);
+        assert_has(&plan, &format!("--at={whole} includes them"));
+        setup.refuses(&["export", &setup.from(), &setup.path("buckets")], "is no regular file");
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_time_that_a_keeper_reports_can_be_restored() {
     within(async {
         let setup = Setup::new().await;

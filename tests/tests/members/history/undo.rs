@@ -169,7 +169,14 @@ async fn deletions_one_by_one_are_named_and_compacted_ones_need_a_snapshot() {
             &format!("deleted 1 more key; --at={whole} includes them"),
         );
 
+        let late = setup.path("late.db");
+        setup.control(&["snapshot", "save", &late]);
+
         setup.compact(setup.revision().await).await;
+        let plan = setup.run(&["undo", "prefix=a/", "--dry-run", "--from", &late]);
+        assert_has(&plan, "create     1  a/2\n");
+        assert_has(&plan, &format!("--at={whole} includes them"));
+        setup.refuses(&["undo", "prefix=a/", "--from", &late, "--timeline=2"], "no timelines");
         setup.refuses(&["undo", "prefix=a/", "--yes"], "give --from");
         setup.refuses(&["undo", "prefix=a/", "--yes", &format!("--at={whole}")], "it is compacted");
         setup.refuses(&["undo", "prefix=a/", "--at=1h"], "only a kept history has times");
