@@ -472,8 +472,8 @@ spec:
                   interval:
                     default: 5s
                     description: >-
-                      Time between two uploads, from `1s` to `1m`. If all volumes are lost, so are
-                      the changes of this time.
+                      Time between uploads, from `1s` to `1m`. If all volumes are lost, so are the
+                      changes since the last upload.
                     maxLength: 32
                     pattern: ^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$
                     type: string
@@ -1809,7 +1809,7 @@ spec:
                     nullable: true
                     type: integer
                   unknownSince:
-                    description: "Since when no Pod reports a history that can be restored. Absent: one does."
+                    description: "The time since which no Pod has reported a restorable history. Absent: a Pod reports one."
                     format: date-time
                     nullable: true
                     type: string

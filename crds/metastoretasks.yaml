@@ -410,12 +410,12 @@ spec:
                     type: boolean
                   exact:
                     default: false
-                    description: "Also change and delete keys, so that all are as at that moment. False: only missing keys are written."
+                    description: "Also change and delete keys, so that all match that moment. False: only missing keys are written."
                     type: boolean
                   plannedAt:
                     description: |-
-                      `status.undo.plannedAt` of a dry run. `exact` then leaves the keys alone that clients have written since. Absent: the
-                      task makes its own plan.
+                      Set this to `status.undo.plannedAt` of a dry run, so that `exact` does not change or delete keys that clients have
+                      written since then. Absent: only keys that are written while the task runs are protected.
                     format: int64
                     minimum: 1.0
                     nullable: true
@@ -423,18 +423,18 @@ spec:
                   trustEncryptionKeys:
                     default: false
                     description: |-
-                      Write encrypted values of Kubernetes even if no current value has their encryption key. An API server without that
-                      key cannot list their kind any more.
+                      Write encrypted Kubernetes objects even if no current value uses their encryption key. An API server without that key
+                      can no longer list their resource.
                     type: boolean
                   what:
-                    description: "The keys: `key=KEY` or `prefix=PREFIX`; in the store of a Kubernetes also `namespace/NAME` or `crd/NAME`."
+                    description: "The keys: `key=KEY` or `prefix=PREFIX`; for Kubernetes data also `namespace/NAME` or `crd/NAME`."
                     maxLength: 4096
                     pattern: ^(namespace/.|crd/.|key=.|prefix=)
                     type: string
                   with:
                     default: []
                     description: >-
-                      Kinds of Kubernetes that come back although controllers make them anew, such as
+                      Kubernetes resources to restore even though controllers recreate them, such as
                       `pods`.
                     items:
                       maxLength: 253
@@ -444,7 +444,7 @@ spec:
                     type: array
                   without:
                     default: []
-                    description: Kinds of Kubernetes that do not come back, such as `jobs`.
+                    description: Kubernetes resources to leave out, such as `jobs`.
                     items:
                       maxLength: 253
                       minLength: 1
