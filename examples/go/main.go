@@ -38,7 +38,7 @@ func main() {
 	check(err)
 	fmt.Printf("%s = %s\n", found.Kvs[0].Key, found.Kvs[0].Value)
 
-	fmt.Println("== it is changed if nobody else has changed it")
+	fmt.Println("== it is changed if no other client has changed it")
 	change := func() bool {
 		unchanged := clientv3.Compare(clientv3.ModRevision(colour), "=", found.Kvs[0].ModRevision)
 		answer, err := client.Txn(ctx).If(unchanged).Then(clientv3.OpPut(colour, "green")).Commit()
