@@ -270,7 +270,10 @@ async fn run(flags: Flags) -> anyhow::Result<()> {
         Command::Status { from, verify } => {
             let folder = verify.then_some(scratch_folder.as_path());
             let status = status::Status::read(&bucket(&from)?, folder).await?;
-            print(prints_json, &status, &status.lines().join("\n"))?;
+            let mut lines = status.lines();
+            lines
+                .extend((verify && status.error.is_empty()).then(|| "all files are intact".into()));
+            print(prints_json, &status, &lines.join("\n"))?;
             anyhow::ensure!(status.error.is_empty(), status.error);
             Ok(())
         }

@@ -118,7 +118,10 @@ impl Status {
                 metastore_proto::human_bytes(timeline.bytes),
             ));
         }
-        lines.push(format!("the history ended {:.0} s ago; a keeper of an idle cluster moves this end once a minute", self.lag_seconds));
+        lines.push(format!(
+            "the newest kept moment is {:.0} s old; in an idle cluster it advances once a minute",
+            self.lag_seconds
+        ));
         lines
     }
 }
