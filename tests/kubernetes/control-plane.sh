@@ -155,7 +155,11 @@ CONFIG
 kubectl() { "$bin/kubectl" --kubeconfig="$work/kubeconfig" --request-timeout=30s "$@"; }
 # apply OBJECT: again and again, as a controller would. While a leader is elected, calls fail.
 apply() { eventually "$1 is applied" kubectl apply -f "$1"; }
-is() { [ "$1" = "$("${@:2}" 2>/dev/null)" ]; }
+is() {
+    local found
+    found=$("${@:2}" 2>/dev/null) || true
+    [ "$1" = "$found" ] || { echo "${*:2} gives \"$found\", not \"$1\"" >&2 && false; }
+}
 
 apiserver_options=()
 # shellcheck source=tests/kubernetes/undo.sh

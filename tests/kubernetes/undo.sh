@@ -61,7 +61,7 @@ works() {
         xargs --no-run-if-empty "$bin/kubectl" --kubeconfig="$work/kubeconfig" --namespace shop delete pod --grace-period=0 --force
     is Bound shop get pvc data-db-0 -o jsonpath='{.status.phase}' && is Bound kubectl get pv data -o jsonpath='{.status.phase}' &&
         is "$(printf open-sesame | base64)" shop get secret password -o jsonpath='{.data.password}' &&
-        [ "$(shop get pods -o name | wc -l)" = 3 ]
+        is "db front front" shop get pods -o jsonpath='{.items[*].metadata.labels.app}'
 }
 is_as_before() { uids | diff "$work/uids" - >&2; }
 # check WHEN

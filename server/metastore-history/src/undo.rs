@@ -1,6 +1,6 @@
 //! `undo`: shows a plan, and writes keys of the past into the running cluster.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::Path;
 use std::time::Duration;
 
@@ -374,7 +374,11 @@ impl Undo<'_> {
         for tries in 1.. {
             if let Some(root) = marked_root {
                 self.until_pass_has_ended(past, root).await?;
-                self.delete_stalled_replica_sets(past).await?;
+                // They come back with the other objects.
+                let present = self.cluster.present(self.selection).await?;
+                for batch in self.stalled_replica_sets(&past.state, &present).chunks(GROUP_KEYS) {
+                    self.send(batch).await?;
+                }
                 let missing = self.missing(past).await?.0.writes;
                 let keys: BTreeSet<_> = missing.iter().map(|write| write.key.clone()).collect();
                 writes.retain(|write| write.action != Action::Create && !keys.contains(&write.key));
@@ -441,40 +445,43 @@ impl Undo<'_> {
         Ok(())
     }
 
-    /// Deletes the ReplicaSets that lost Pods during the deletion, so that they are restored with the other objects. The API server
-    /// refused their replacement Pods, and their controller keeps waiting for those until the ReplicaSet is deleted.
-    async fn delete_stalled_replica_sets(&mut self, past: &Past) -> anyhow::Result<()> {
+    /// Returns the deletions of the ReplicaSets that have fewer Pods than in the past. If the API server has refused a new Pod
+    /// because the namespace was being deleted, the controller keeps waiting for that Pod until the ReplicaSet is deleted.
+    fn stalled_replica_sets(&self, past: &State, present: &State) -> Vec<Write> {
         let registry = &self.selection.registry;
-        let (_, present) = self.missing(past).await?;
-        let mut stalled = BTreeMap::new();
-        for pod in past
-            .state
-            .values()
-            .filter(|pair| present.get(&pair.key).is_none_or(|now| registry.is_marked(now)))
-        {
-            let Some(pod) =
-                registry.object(&pod.key, &pod.value).filter(|pod| pod.name.resource == "pods")
-            else {
-                continue;
-            };
-            for owner in pod.owners() {
-                let key = registry.key(
-                    "replicasets",
-                    &format!("{}/{}", pod.name.namespace.unwrap_or_default(), owner.name),
-                );
-                if let (Some(then), Some(now)) = (past.state.get(&key), present.get(&key))
-                    && !registry.is_marked(then)
-                    && let Some(set) = registry
-                        .object(&key, &now.value)
-                        .filter(|set| set.uid() == Some(&owner.uid))
-                    && !self.flags.choices.without.iter().any(|named| set.is_called(named))
-                {
-                    stalled.insert(key.clone(), Write::alone(&set, now, None));
+        // By the UID of the owner.
+        let mut lost_pods: HashMap<String, i64> = HashMap::new();
+        for (state, step) in [(past, 1), (present, -1)] {
+            let objects = state.values().filter_map(|pair| registry.object(&pair.key, &pair.value));
+            for pod in
+                objects.filter(|pod| pod.name.resource == "pods" && pod.marked_ms().is_none())
+            {
+                for owner in pod.owners() {
+                    *lost_pods.entry(owner.uid.clone()).or_default() += step;
                 }
             }
         }
-        for batch in Vec::from_iter(stalled.into_values()).chunks(GROUP_KEYS) {
-            self.send(batch).await?;
+        let stalled = present.values().filter_map(|now| {
+            let set = registry.object(&now.key, &now.value)?;
+            let is_stalled = set.name.resource == "replicasets"
+                && *lost_pods.get(set.uid()?)? > 0
+                && !registry.is_marked(past.get(&now.key)?)
+                && !self.flags.choices.without.iter().any(|named| set.is_called(named));
+            is_stalled.then(|| Write::alone(&set, now, None))
+        });
+        stalled.collect()
+    }
+
+    /// Deletes stalled ReplicaSets, and writes them again at once. The API server can refuse Pods for a moment after the undo,
+    /// because it reads Namespaces from a cache.
+    async fn restart_replica_sets(&mut self, past: &State, present: &State) -> anyhow::Result<()> {
+        for deletion in self.stalled_replica_sets(past, present) {
+            let pair = present.get(&deletion.key).cloned();
+            let creation = Write { present_revision: 0, pair, ..deletion.clone() };
+            if self.send(&[deletion]).await? == [true] {
+                self.send(std::slice::from_ref(&creation)).await?;
+                self.row("repair", &[&creation.item], true, "it has not replaced its Pods");
+            }
         }
         Ok(())
     }
@@ -511,6 +518,9 @@ impl Undo<'_> {
                 let failed = self.write(&plan.writes, &mut done).await?;
                 self.name_failures(failed);
                 continue;
+            }
+            if marked_root.is_some() {
+                self.restart_replica_sets(&past.state, &present).await?;
             }
             let mut remade = plan.left.remove(REPLACED).unwrap_or_default();
             remade.retain(|item| !replaced.contains(item));

@@ -151,6 +151,31 @@ async fn new_objects_win_and_those_that_are_deleted_again_are_repaired() {
     .await;
 }
 
+/// Only the deletion of a ReplicaSet makes its controller forget a Pod that the API server has refused.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_set_that_makes_no_pods_after_the_undo_is_written_anew() {
+    within(async {
+        let setup = Setup::new().await;
+        setup.object("namespaces/shop", "Namespace", &[]).await;
+        for name in ["stalled", "working"] {
+            setup.object(&format!("replicasets/shop/{name}"), "ReplicaSet", &[]).await;
+            setup.object(&format!("pods/shop/{name}-old"), "Pod", &[name]).await;
+        }
+        setup.mark("namespaces/shop", "Namespace").await;
+        setup.delete_objects(&["pods", "replicasets"]).await;
+        // The controller's pass ends.
+        setup.mark("namespaces/shop", "Namespace").await;
+        setup.object("pods/shop/working-new", "Pod", &["working"]).await;
+
+        let text = setup.run(&["undo", "namespace/shop", "--yes", "--compare-after=100ms"]);
+        assert_has(&text, "ReplicaSet stalled: it has not replaced its Pods");
+        let first = setup.written("namespaces/shop").await.unwrap();
+        assert_eq!(setup.written("replicasets/shop/working").await, Some(first), "{text}");
+        assert_eq!(setup.written("replicasets/shop/stalled").await, Some(first + 2), "{text}");
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_definition_comes_back_with_its_objects_in_the_namespaces_that_exist() {
     within(async {
