@@ -250,7 +250,8 @@ impl Cluster {
     pub async fn contradicts(&self, kept: &History) -> anyhow::Result<bool> {
         let (all, last) = (KeyRange::all(), kept.last_revision());
         let mut next = kept.follows.revision + 1;
-        let mut watch = self.watch(&all, next).await?;
+        // One revision earlier, because a compaction can remove some events of its own revision.
+        let mut watch = self.watch(&all, kept.follows.revision).await?;
         while next <= last {
             match timeout(SILENCE, watch.next()).await.context("the watch sends nothing")? {
                 Ok(events) => {
