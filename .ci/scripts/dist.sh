@@ -35,6 +35,8 @@ if [ -z "${PROGRAMS:-}" ]; then
         export RUSTFLAGS="${RUSTFLAGS:-} --remap-path-prefix=$folder" CFLAGS="${CFLAGS:-} -ffile-prefix-map=$folder"
     done
     say "building the programs of $METASTORE_GIT_SHA"
+    # It embeds SOURCE_DATE_EPOCH, and cargo does not notice that this has changed.
+    cargo clean --release --package age
     # The packages have no debug information.
     CARGO_PROFILE_RELEASE_DEBUG=false cargo build --release --locked --bins "${packages[@]}"
     PROGRAMS=$target/release
