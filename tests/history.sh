@@ -25,8 +25,9 @@ METASTORE_TEST_S3=$(tests/kubernetes/install-stores.sh versitygw | tail -n 1)/ve
 tests/kubernetes/control-plane.sh undo
 for etcd in "$(older_etcd 3.5.15)" "$(older_etcd 3.6.5)" "$(tests/tools/install.sh | tail -n 1)/etcd"; do
     say "$("$etcd" --version | head -n 1)"
+    skipped=(--skip differential)
     # The two older ones check no permissions in nested transactions: GHSA-rfx7-8w68-q57q.
-    METASTORE_TEST_SUBJECT=etcd METASTORE_TEST_ETCD=$etcd cargo test --workspace --test members -- history:: --skip differential \
-        --skip an_undo_has_the_permissions
+    [[ $etcd != */etcd-3.[56].* ]] || skipped+=(--skip an_undo_has_the_permissions)
+    METASTORE_TEST_SUBJECT=etcd METASTORE_TEST_ETCD=$etcd cargo test --workspace --test members -- history:: "${skipped[@]}"
     METASTORE_BIN=$etcd tests/kubernetes/control-plane.sh undo
 done
