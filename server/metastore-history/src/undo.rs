@@ -479,8 +479,12 @@ impl Undo<'_> {
             let pair = present.get(&deletion.key).cloned();
             let creation = Write { present_revision: 0, pair, ..deletion.clone() };
             if self.send(&[deletion]).await? == [true] {
-                self.send(std::slice::from_ref(&creation)).await?;
-                self.row("repair", &[&creation.item], true, "it has not replaced its Pods");
+                let is_back = self.send(std::slice::from_ref(&creation)).await? == [true];
+                let (verb, reason) = match is_back {
+                    true => ("repair", "it has not replaced its Pods"),
+                    false => ("check", "its Deployment has recreated it with a new UID"),
+                };
+                self.row(verb, &[&creation.item], true, reason);
             }
         }
         Ok(())
