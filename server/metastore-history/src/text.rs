@@ -3,7 +3,7 @@
 use std::str::FromStr;
 use std::time::Duration;
 
-use jiff::{SignedDuration, Timestamp};
+use jiff::{Span, SpanRelativeTo, Timestamp};
 
 pub const SECOND_MS: i64 = 1000;
 pub const MINUTE_MS: i64 = 60 * SECOND_MS;
@@ -63,14 +63,12 @@ pub fn count(number: usize, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
-/// Reads a duration such as `90s` or `30d`.
+/// Reads a duration such as `90s`, `30d` or `1d12h`.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let hours = text
-        .strip_suffix('d')
-        .and_then(|days| days.parse::<u16>().ok())
-        .map(|days| format!("{}h", u32::from(days) * 24));
-    let text = hours.as_deref().unwrap_or(text);
-    let duration = text.parse::<SignedDuration>().ok().and_then(|found| found.try_into().ok());
+    let span = text.parse::<Span>().ok();
+    let duration = span.and_then(|span| {
+        span.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?.try_into().ok()
+    });
     duration.ok_or_else(|| "use a duration such as 30s, 15m, 2h or 30d".to_owned())
 }
 

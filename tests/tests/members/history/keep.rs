@@ -99,6 +99,7 @@ async fn compacted_keys_come_back_from_an_encrypted_history() {
             &setup.exported("2001-01-01T00:00:00Z").unwrap_err(),
             "older than the kept history",
         );
+        assert_has(&setup.exported("1d12h").unwrap_err(), "older than the kept history");
         assert_has(&setup.exported("2101-01-01T00:00:00Z").unwrap_err(), "not kept yet");
         assert_has(
             &metastore_tests::http::get(&keeper.address, "/metrics").text(),
