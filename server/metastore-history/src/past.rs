@@ -18,7 +18,7 @@ use crate::timeline::{End, Timeline, locate};
 
 /// Files that the search for a deletion reads first. Each further step reads four times as many.
 const FIRST_FILES: usize = 64;
-/// A series of deletions may have begun before the end of the history. The search in the cluster begins so many revisions earlier.
+/// A search reads so many revisions before a series of deletions, because the series may have begun earlier.
 const RUN_REVISIONS: i64 = 10_000;
 
 /// The selected keys at a moment.
@@ -47,6 +47,12 @@ struct Step {
     lease: i64,
     /// The pair before the change, if only this key is selected.
     previous: Option<KeyValue>,
+}
+
+impl Step {
+    fn is_deletion(&self) -> bool {
+        self.undone.as_ref().is_some_and(|(_, verb)| *verb != "written")
+    }
 }
 
 /// A kept history has no change that an undo would take back.
@@ -181,9 +187,7 @@ impl Search<'_> {
                 state: step.previous.iter().map(|pair| (pair.key.clone(), pair.clone())).collect(),
                 ..Past::default()
             };
-            let is_deletion =
-                |other: &&Step| other.undone.as_ref().is_some_and(|(_, verb)| *verb != "written");
-            let run: Vec<_> = earlier.iter().rev().take_while(is_deletion).collect();
+            let run: Vec<_> = earlier.iter().rev().take_while(|step| step.is_deletion()).collect();
             if let Some(first) = run.last().filter(|_| self.selection.root.is_none()) {
                 let keys = crate::text::count(run.len(), "more key");
                 past.warnings.push(format!(
@@ -419,6 +423,7 @@ impl Search<'_> {
     ) -> anyhow::Result<Option<Past>> {
         let origin = self.selection.origin();
         let (mut files, mut count) = (timeline.changes.as_slice(), FIRST_FILES);
+        let (mut found, mut later_steps) = (None, Vec::new());
         while !files.is_empty() {
             let joined = files.iter().rposition(|file| file.is_joined).unwrap_or(0);
             let start = files.len().saturating_sub(count);
@@ -438,13 +443,26 @@ impl Search<'_> {
                 }
                 Ok(())
             };
-            timeline.read(after, until, note).await?;
-            if let Some(past) = self.last(&steps).await? {
-                return Ok(Some(past));
+            match timeline.read(after, until, note).await {
+                Err(_) if found.is_some() => break,
+                read => read?,
+            }
+            steps.append(&mut later_steps);
+            found = self.last(&steps).await?;
+            if let Some(past) = &found {
+                let mut earlier = steps.iter().take_while(|step| step.revision <= past.revision);
+                let may_begin_earlier = self.selection.root.is_none()
+                    && !self.selection.range.is_single()
+                    && earlier.all(Step::is_deletion)
+                    && steps[0].revision - after < RUN_REVISIONS;
+                if !may_begin_earlier {
+                    break;
+                }
+                later_steps = steps;
             }
             (files, until, count) = (&files[..start], after, count.saturating_mul(4));
         }
-        Ok(None)
+        Ok(found)
     }
 
     /// Reads the cluster at revision `end`, and reverts the changes after `revision`. `None`: a previous value is missing.

@@ -234,6 +234,28 @@ async fn deletions_on_both_sides_of_the_history_s_end_are_named() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_series_of_deletions_is_named_from_its_start_in_an_earlier_file() {
+    within(async {
+        let setup = Setup::new().await;
+        setup.put("a/1", "").await;
+        let whole = setup.put("a/2", "").await;
+        let _keeper = setup.kept(&[]).await;
+        setup.delete_prefix("a/1").await;
+        // More than the search reads at first.
+        while setup.files("000001/changes").len() < 70 {
+            setup.put("other", "").await;
+            sleep(Duration::from_millis(50)).await;
+        }
+        setup.delete_prefix("a/2").await;
+        setup.put("other", "").await;
+        setup.until_kept(setup.forget().await).await;
+        let plan = setup.run(&["undo", "prefix=a/", &setup.from(), "--dry-run"]);
+        assert_has(&plan, &format!("--at={whole} includes them"));
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_time_that_a_keeper_reports_can_be_restored() {
     within(async {
         let setup = Setup::new().await;
