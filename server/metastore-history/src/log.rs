@@ -13,7 +13,7 @@ use crate::kubernetes::{Name, Time};
 use crate::selection::Selection;
 use crate::source::{self, Source};
 use crate::text::{self, Moment, SECOND_MS, printable, time};
-use crate::timeline::Timeline;
+use crate::timeline::{Gap, Timeline};
 
 /// Maximum time between a change and the request in the audit log that is matched with it.
 const AUDIT_DISTANCE_MS: i64 = 5 * SECOND_MS;
@@ -117,6 +117,7 @@ impl Printer<'_> {
     ) -> anyhow::Result<()> {
         let first =
             timelines.iter().rposition(|timeline| timeline.begin.time_ms <= since_ms).unwrap_or(0);
+        let mut is_whole = true;
         for (position, timeline) in timelines[first..].iter().enumerate() {
             if position > 0 {
                 eprintln!(
@@ -130,11 +131,11 @@ impl Printer<'_> {
                 .snapshots
                 .iter()
                 .rfind(|snapshot| snapshot.time_ms < since_ms - AUDIT_DISTANCE_MS);
-            let after = timeline
+            let mut after = timeline
                 .oldest_revision()
                 .max(first_revision - 1)
                 .max(earlier.map_or(0, |snapshot| snapshot.revision));
-            let print = |history: History| {
+            let mut print = |history: History| {
                 for changes in history.changes.iter().filter(|changes| changes.until_ms >= since_ms)
                 {
                     changes
@@ -145,15 +146,23 @@ impl Printer<'_> {
                 Ok(())
             };
             let (end, damage) = timeline.end().await?;
-            timeline.read(after, end.position.revision, print).await?;
+            while let Err(error) = timeline.read(after, end.position.revision, &mut print).await {
+                let gap: Gap = error.downcast()?;
+                eprintln!("{gap}");
+                (after, is_whole) = (gap.last, false);
+            }
             eprintln!(
-                "timeline {} ends with revision {}, and is complete until {}",
+                "timeline {} ends with revision {}; later changes were made after {}",
                 timeline.number,
                 end.position.revision,
                 time(end.complete_ms)
             );
-            damage.map_or(Ok(()), Err)?;
+            if let Some(damage) = damage {
+                eprintln!("{damage}");
+                is_whole = false;
+            }
         }
+        anyhow::ensure!(is_whole, "the log is incomplete: files are damaged or missing");
         Ok(())
     }
 

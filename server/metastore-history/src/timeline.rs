@@ -47,6 +47,16 @@ pub enum Damage {
     Missing { revision: i64, until: i64 },
 }
 
+/// Revisions of a timeline that no readable file has.
+#[derive(Debug, thiserror::Error)]
+#[error("timeline {timeline} lacks the revisions {first} to {last}{cause}")]
+pub struct Gap {
+    timeline: u32,
+    first: i64,
+    pub last: i64,
+    cause: String,
+}
+
 /// A timeline with the list of its files.
 #[derive(Clone)]
 pub struct Timeline {
@@ -222,7 +232,7 @@ impl Timeline {
     /// Visits the changes after one revision and up to another, file by file, each revision once.
     ///
     /// # Errors
-    /// Names the revisions that are missing.
+    /// [`Gap`] after the revisions before it were visited.
     pub async fn read(
         &self,
         mut after: i64,
@@ -236,6 +246,7 @@ impl Timeline {
             if after >= until {
                 return Ok(());
             }
+            missing_until = until;
             let fetches = stream::iter(timeline.files_between(after, until))
                 .map(|file| async { (self.bucket.fetch(&file.name).await, file) });
             let mut fetches = fetches.buffered(FETCHES_AT_ONCE);
@@ -276,12 +287,9 @@ impl Timeline {
         }
         let next = self.snapshots.iter().find(|snapshot| snapshot.revision >= missing_until);
         let advice = next.map(|next| format!(", or from revision {} on", next.revision));
-        bail!(
-            "timeline {} lacks the revisions {} to {missing_until}{cause}; choose a moment before them{}",
-            self.number,
-            after + 1,
-            advice.unwrap_or_default()
-        )
+        let gap = Gap { timeline: self.number, first: after + 1, last: missing_until, cause };
+        let text = format!("{gap}; choose a moment before them{}", advice.unwrap_or_default());
+        Err(anyhow::Error::new(gap).context(text))
     }
 
     /// Reads all changes up to a revision, and all snapshots.

@@ -484,7 +484,7 @@ async fn a_damaged_or_missing_file_is_named_and_the_next_snapshot_ends_it() {
             setup.put_kept("a", value).await;
         }
         let verify = ["status", "--verify", &setup.from()];
-        setup.run(&verify);
+        assert_has(&setup.run(&verify), "all files are intact");
         let snapshot = setup.files("000001/snapshots").remove(0);
         let whole = fs::read(&snapshot).unwrap();
         fs::write(&snapshot, &whole[..whole.len() / 2]).unwrap();
@@ -498,7 +498,10 @@ async fn a_damaged_or_missing_file_is_named_and_the_next_snapshot_ends_it() {
         fs::write(&files[1], damaged).unwrap();
         assert_has(&setup.exported("5").unwrap_err(), "lacks the revisions 3 to 3: cannot read");
         fs::remove_file(&files[1]).unwrap();
-        setup.refuses(&["log", "key=a", &setup.from()], "lacks the revisions 3 to 3");
+        let log = setup.attempt(&["log", "key=a", &setup.from()]).unwrap_err();
+        assert_has(&log, "lacks the revisions 3 to 3");
+        let revisions = log.lines().filter_map(|line| line.split_whitespace().next()?.parse().ok());
+        assert_eq!(revisions.collect::<Vec<i64>>(), [2, 4, 5]);
         setup.refuses(&verify, "lacks the revisions 3 to 3");
         assert_eq!(setup.exported("2"), Ok(2));
 
