@@ -393,11 +393,13 @@ impl Undo<'_> {
                 break;
             }
         }
-        self.say(&format!(
-            "wrote {} in {:.1} s",
-            count(done.len(), "key"),
-            started.elapsed().as_secs_f64()
-        ));
+        let deleted = done.iter().filter(|write| write.pair.is_none()).count();
+        let summary = match (done.len() - deleted, deleted) {
+            (written, 0) => format!("wrote {}", count(written, "key")),
+            (0, _) => format!("deleted {}", count(deleted, "key")),
+            (written, _) => format!("wrote {} and deleted {deleted}", count(written, "key")),
+        };
+        self.say(&format!("{summary} in {:.1} s", started.elapsed().as_secs_f64()));
         Ok(done)
     }
 
@@ -614,7 +616,11 @@ impl Undo<'_> {
         let group = |writes: &[Write]| {
             operation(nested(writes.iter().map(conditional).map(operation).collect()))
         };
-        let request = nested(batch.chunks(GROUP_KEYS).map(group).collect());
+        // Without the wrappers, a single key comes closer to the member's limits.
+        let request = match batch {
+            [write] => conditional(write),
+            _ => nested(batch.chunks(GROUP_KEYS).map(group).collect()),
+        };
         let before = self.cluster.header(&self.selection.origin()).await?.revision;
         let mut sends = 1;
         let response: TxnResponse = loop {
@@ -631,8 +637,10 @@ impl Undo<'_> {
             }
         };
         let revision = response.header.unwrap_or_default().revision;
-        let mut outcomes: Vec<_> =
-            inner(&response).flat_map(inner).map(|key| key.succeeded).collect();
+        let mut outcomes: Vec<_> = match batch {
+            [_] => vec![response.succeeded],
+            _ => inner(&response).flat_map(inner).map(|key| key.succeeded).collect(),
+        };
         if outcomes.contains(&true) {
             self.report.take_back_revision.get_or_insert(revision - 1);
         }

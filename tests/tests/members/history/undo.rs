@@ -153,6 +153,23 @@ async fn many_and_large_keys_come_back_within_the_limits_of_the_member() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn keys_come_back_one_by_one_if_the_member_allows_no_nested_transaction() {
+    within(async {
+        let setup = Setup::of(MemberBuilder::new(subject()).flag("--max-txn-ops=1").start().await);
+        setup.put("a/1", "first").await;
+        setup.put("a/2", "second").await;
+        let wanted = setup.keys("a/").await;
+        setup.delete_prefix("a/").await;
+        assert_has(&setup.run(&["undo", "prefix=a/", "--yes"]), "wrote 2 keys");
+        assert_eq!(setup.keys("a/").await, wanted);
+        let at = format!("--at={}", setup.revision().await);
+        setup.put("a/3", "").await;
+        assert_has(&setup.run(&["undo", "prefix=a/", "--yes", "--exact", &at]), "deleted 1 key in");
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn deletions_one_by_one_are_named_and_compacted_ones_need_a_snapshot() {
     within(async {
         let setup = Setup::new().await;
@@ -192,6 +209,8 @@ async fn deletions_one_by_one_are_named_and_compacted_ones_need_a_snapshot() {
         assert_eq!(setup.run(&["log", "prefix=a/", "--from", &file]).lines().count(), 3);
 
         let mut damaged = fs::read(&file).unwrap();
+        fs::write(&file, &damaged[..damaged.len() - 32]).unwrap();
+        setup.refuses(&["undo", "prefix=typo/", "--from", &file], "has no digest");
         damaged[10_000] ^= 1;
         fs::write(&file, damaged).unwrap();
         setup.refuses(&["undo", "prefix=a/", "--from", &file], "is damaged");
