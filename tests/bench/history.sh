@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # What a keeper of the history costs, and what it saves. Do nothing else on the machine meanwhile.
 #
-#   tests/bench/history.sh            all, in about twenty minutes
+#   tests/bench/history.sh            all, in about half an hour
 #   tests/bench/history.sh puts       the members' CPU time for a put
 #   tests/bench/history.sh outage     the latency of puts while S3 is away for ten minutes; then the loss of all members
 #   tests/bench/history.sh restore    the time to restore 1 GB of Pods, and as many changes after their snapshot
@@ -55,7 +55,7 @@ is_kept() {
 }
 # start_keeper OPTION…
 start_keeper() {
-    metastore-history keep --to="$bucket" --spool-dir="$work/spool" "$@" 2>>"$work/keeper.log" &
+    metastore-history keep --to="$bucket" --spool-dir="$work/spool" "$@" 2>"$work/keeper.log" &
     keeper=$!
     eventually is_kept
 }
@@ -68,22 +68,25 @@ start_cluster() {
     load fill --endpoints "$ETCDCTL_ENDPOINTS" --batch 100 >/dev/null
 }
 put() { load put --endpoints "$ETCDCTL_ENDPOINTS" --warm-up 0 "$@"; }
+# At its start a keeper reads all keys once.
+has_read_keys() { put --rate 100 --seconds 1 && grep 'previous values' "$work/keeper.log"; }
 # Prints the CPU time of each member so far.
 ticks() { for member in "${members[@]}"; do awk '{ print $14 + $15 }' "/proc/$member/stat"; done | jq --slurp --compact-output .; }
 
-# cost OTHER-WATCHES LOAD-OPTION…: prints a row. The other watches are as those of API servers, one at each member.
+# cost OTHER-WATCHES CACHE-BYTES LOAD-OPTION…: prints a row. The other watches are as those of API servers, one at each member.
 # The keeper watches one follower, and its cost is what that one needs more than the other at the same time. Loads with and
 # without a keeper in turn differ by more than that.
 cost() {
-    local other=$1 number round watched before
-    shift
+    local other=$1 cache=$2 number round watched before
+    shift 2
     start_cluster
     [ "$other" = no ] || for number in 1 2 3; do
         ETCDCTL_ENDPOINTS=127.0.0.1:2389$number metastorectl watch --prefix bench/ --prev-kv -w protobuf >/dev/null &
     done
     for round in $(seq "${ROUNDS:-6}"); do
         watched=$((1 + round % 2))
-        ETCDCTL_ENDPOINTS=127.0.0.1:2389$((watched + 1)) start_keeper --interval=1s
+        ETCDCTL_ENDPOINTS=127.0.0.1:2389$((watched + 1)) start_keeper --interval=1s --cache-bytes="$cache"
+        eventually has_read_keys
         before=$(ticks)
         put --seconds 10 "$@" >/dev/null
         echo "[$before, $(ticks)]" | jq --argjson watched "$watched" 'transpose | map(.[1] - .[0]) |
@@ -91,16 +94,19 @@ cost() {
         eventually is_kept
         stop "$keeper"
     done >"$work/costs"
-    jq --slurp --raw-output --arg row "$other | $*" '"| \($row) | \(add / length * 10 | round / 10) | \(min) to \(max) |"' "$work/costs"
+    jq --slurp --raw-output --arg row "$other | $cache | $*" '"| \($row) | \(add / length * 10 | round / 10) | \(min) to \(max) |"' "$work/costs"
     clean
 }
 
 puts() {
-    echo "| Other watches | Load | More CPU time of three members, % | Range |"
-    echo "|---|---|--:|--:|"
-    for other in yes no; do
-        cost "$other" --rate 500
-        cost "$other" --clients 256
+    echo "| Other watches | --cache-bytes | Load | More CPU time of three members, % | Range |"
+    echo "|---|--:|---|--:|--:|"
+    # The default, and too little for the keys.
+    for cache in $((128 << 20)) 1; do
+        for other in yes no; do
+            cost "$other" "$cache" --rate 500
+            cost "$other" "$cache" --clients 256
+        done
     done
 }
 

@@ -151,9 +151,9 @@ impl Cluster {
         range: &KeyRange,
         revision: i64,
         keys_only: bool,
-        mut visit: impl FnMut(KeyValue) -> bool,
+        visit: impl FnMut(KeyValue) -> bool,
     ) -> anyhow::Result<()> {
-        let mut request = RangeRequest {
+        let request = RangeRequest {
             key: range.start.clone(),
             range_end: range_end(range),
             revision,
@@ -161,6 +161,15 @@ impl Cluster {
             limit: if keys_only { KEYS_PAGE } else { VALUES_PAGE },
             ..RangeRequest::default()
         };
+        self.pages(request, visit).await
+    }
+
+    /// Repeats a request for each page, until `visit` returns false.
+    pub async fn pages(
+        &self,
+        mut request: RangeRequest,
+        mut visit: impl FnMut(KeyValue) -> bool,
+    ) -> anyhow::Result<()> {
         loop {
             let page = self.range(&request).await?;
             for pair in &page.kvs {
@@ -275,13 +284,23 @@ impl Cluster {
 
     /// Watches a range from a revision on, with previous values.
     pub async fn watch(&self, range: &KeyRange, start_revision: i64) -> anyhow::Result<Watch> {
+        self.watch_with(range, start_revision, true).await
+    }
+
+    /// The same, with or without previous values.
+    pub async fn watch_with(
+        &self,
+        range: &KeyRange,
+        start_revision: i64,
+        has_previous: bool,
+    ) -> anyhow::Result<Watch> {
         // This call renews an expired token, which a watch cannot do.
         self.header(range).await?;
         let create = WatchRequest::create(WatchCreateRequest {
             key: range.start.clone(),
             range_end: range_end(range),
             start_revision,
-            prev_kv: true,
+            prev_kv: has_previous,
             fragment: true,
             ..WatchCreateRequest::default()
         });
@@ -292,7 +311,14 @@ impl Cluster {
         request.metadata_mut().insert(WATCH_PATIENT_KEY, MetadataValue::from_static("true"));
         let responses = in_time(client.watch(request)).await?;
         let (responses, received) = (responses.into_inner(), Instant::now());
-        Ok(Watch { responses, requests, fragments: Vec::new(), received, progress_revision: 0 })
+        Ok(Watch {
+            responses,
+            requests,
+            has_previous,
+            fragments: Vec::new(),
+            received,
+            progress_revision: 0,
+        })
     }
 
     /// Visits the events of a range from a revision up to now. Returns the first revision that it could read: a later one if the
@@ -346,6 +372,8 @@ impl Cluster {
 pub struct Watch {
     responses: Streaming<WatchResponse>,
     requests: mpsc::Sender<WatchRequest>,
+    /// Whether the member sends previous values.
+    pub has_previous: bool,
     fragments: Vec<Event>,
     /// When the last response came.
     pub received: Instant,

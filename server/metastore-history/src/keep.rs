@@ -5,6 +5,7 @@
 //! ```
 
 mod maintain;
+mod previous;
 mod progress;
 mod record;
 mod serve;
@@ -63,6 +64,9 @@ pub struct Flags {
     /// Maximum bytes of buffered changes. At this limit recording pauses, and a compaction meanwhile leaves a hole in the history
     #[arg(long, default_value_t = 2 << 30, value_name = "BYTES")]
     spool_bytes: u64,
+    /// Memory for the present value of each key. While all keys fit, the member need not read and send previous values. 0: no cache
+    #[arg(long, default_value_t = 128 << 20, value_name = "BYTES")]
+    cache_bytes: usize,
     /// Serve /metrics, /status and /healthz at this address, without TLS. They show no keys [default: off]
     #[arg(long, value_name = "HOST:PORT")]
     listen: Option<String>,
@@ -127,6 +131,7 @@ pub async fn run(
         interval: flags.interval,
         join_interval: flags.join_interval,
         retention: flags.keep,
+        cache_bytes: flags.cache_bytes,
         started_ms: now_ms(),
         progress: Default::default(),
     });

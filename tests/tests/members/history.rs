@@ -20,6 +20,7 @@ use tempfile::TempDir;
 mod export;
 mod keep;
 mod objects;
+mod previous;
 mod undo;
 
 /// For one step of a keeper.

@@ -1,6 +1,6 @@
 //! The objects that run `metastore-history`: the Deployment that keeps the history, its test restore, and the Job of an undo.
 
-use metastore_operator_api::{HistorySpec, UndoTask, names};
+use metastore_operator_api::{HistorySpec, UndoTask, names, quantity_units};
 use serde_json::{Value, json};
 
 use crate::config_file::CLIENT_TLS_FOLDER;
@@ -14,6 +14,8 @@ use crate::shared::allowed_clients;
 const LOST_NODE_SECONDS: i64 = 30;
 /// Deadline of an undo's Job, so that it cannot start long after it was requested.
 const UNDO_DEADLINE_SECONDS: i64 = 3600;
+/// Below this memory limit, a keeper's cache gets an eighth of the limit instead of its default size.
+const SMALL_POD_BYTES: u64 = 1 << 30;
 /// Annotation on the Pods that keep the history: hash of their Secrets, which they read only at their start.
 const SECRETS_ANNOTATION: &str = "metastore.io/secrets-hash";
 
@@ -132,6 +134,12 @@ fn deployment(
         format!("--listen=0.0.0.0:{}", names::METRICS_PORT),
         "--log-format=json".to_owned(),
     ];
+    let (pods, labels) = (cluster.job_pods(), of_history(cluster.labels()));
+    let limits = pods.resources.as_ref().and_then(|resources| resources.limits.as_ref());
+    let memory_bytes = limits.and_then(|limits| quantity_units(&limits.get("memory")?.0));
+    if let Some(bytes) = memory_bytes.filter(|bytes| *bytes < SMALL_POD_BYTES) {
+        arguments.push(format!("--cache-bytes={}", bytes / 8));
+    }
     arguments.extend(access.history_flags.iter().cloned());
     let container = json!({
         "name": names::HISTORY,
@@ -145,7 +153,6 @@ fn deployment(
         },
         "terminationMessagePolicy": "FallbackToLogsOnError",
     });
-    let (pods, labels) = (cluster.job_pods(), of_history(cluster.labels()));
     let selector = json!({"matchLabels": of_history(cluster.selector())});
     let mut template = access.into_template(&pods, cluster.platform, &labels, container);
     template["metadata"]["annotations"][SECRETS_ANNOTATION] = json!(secrets_hash);

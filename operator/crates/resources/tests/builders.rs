@@ -546,6 +546,16 @@ fn the_objects_of_a_history() {
 }
 
 #[test]
+fn the_cache_of_a_keeper_fits_into_its_memory_limit() {
+    for (limit, flag) in [("256Mi", Some("--cache-bytes=33554432")), ("4Gi", None)] {
+        let spec = spec(json!({"resources": {"limits": {"memory": limit}}}));
+        let spec = with_history(spec, json!({"gcs": {"bucket": "b"}}));
+        let text = with(&spec, |cluster| history_objects(cluster, false, "")[0].to_string());
+        assert_eq!(text.split('"').find(|word| word.starts_with("--cache-bytes")), flag);
+    }
+}
+
+#[test]
 fn each_store_has_a_location_for_the_history() {
     for (store, location) in [
         (json!({"gcs": {"bucket": "b"}}), "gs://b"),

@@ -26,6 +26,7 @@ pub struct Keeper {
     /// Time between two joins of small files. Also the minimum time between two snapshots that are due to changes.
     pub join_interval: Duration,
     pub retention: Duration,
+    pub cache_bytes: usize,
     pub kubernetes_prefix: String,
     pub started_ms: i64,
     pub progress: Mutex<Progress>,
@@ -46,6 +47,8 @@ pub struct Progress {
     pub uploaded_bytes: u64,
     /// Timelines that this process has begun. Their numbers are not enough: after the bucket is emptied, a number is used again.
     pub timelines_begun: u32,
+    /// Whether the keys have outgrown the cache of previous values. Later watches then do not read them again.
+    pub has_outgrown_cache: bool,
     /// The status from the last listing of the bucket.
     pub listed: Status,
     /// The present fault of each task.

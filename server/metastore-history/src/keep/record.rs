@@ -12,9 +12,10 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, sleep};
 use tokio_util::sync::CancellationToken;
 
+use super::previous::Events;
 use super::progress::{Keeper, SEEN_INTERVALS};
 use crate::cluster::CALLS_AT_ONCE;
-use crate::format::{Changes, Event, History, Lease};
+use crate::format::{Changes, History, Lease};
 use crate::text::{later, milliseconds, now_ms};
 use crate::timeline::End;
 
@@ -100,7 +101,7 @@ impl Recorder<'_> {
                 Some(History { follows, complete_ms, is_restart: true, ..History::default() });
         }
         let start = self.file.get_or_insert_default().follows;
-        let mut watch = cluster.watch(&all, start.revision + 1).await?;
+        let mut watch = Events::after(self.keeper, start.revision).await?;
         self.keeper.progress.lock().unchecked_start = Some(start);
         self.end_file().await;
 
@@ -120,7 +121,6 @@ impl Recorder<'_> {
             tokio::select! {
                 events = watch.next() => {
                     let events = events?;
-                    ensure_dense(file.last_revision(), &events)?;
                     self.bytes += events.iter().map(Message::encoded_len).sum::<usize>();
                     until_ms = later(now_ms(), later(until_ms, file.complete_ms));
                     match file.changes.last_mut().filter(|last| last.until_ms == until_ms) {
@@ -140,7 +140,7 @@ impl Recorder<'_> {
                         unconfirmed.push_back((asked_ms, header.revision, Instant::now()));
                     }
                     let waits = unconfirmed.front().filter(|(_, revision, _)| *revision > file.last_revision());
-                    if waits.is_some_and(|(.., since)| watch.received.max(*since).elapsed() > self.silence) {
+                    if waits.is_some_and(|(.., since)| watch.received().max(*since).elapsed() > self.silence) {
                         self.silence *= 2;
                         anyhow::bail!("the member does not send revision {}", file.last_revision() + 1);
                     }
@@ -167,17 +167,6 @@ impl Recorder<'_> {
             }
         }
     }
-}
-
-/// Fails unless the events continue a revision without a gap. Some versions of etcd have lost events.
-fn ensure_dense(mut last: i64, events: &[Event]) -> anyhow::Result<()> {
-    for revision in
-        events.chunk_by(|a, b| a.revision() == b.revision()).map(|same| same[0].revision())
-    {
-        ensure!(revision == last + 1, "the member has sent revision {revision} after {last}");
-        last = revision;
-    }
-    Ok(())
 }
 
 async fn write_files(keeper: &Keeper, mut queue: mpsc::Receiver<History>) {

@@ -1,0 +1,316 @@
+//! Adds previous values to the events of a watch, so that the member need not read and send them.
+//!
+//! The first watch asks the member for previous values. Meanwhile the keeper reads all keys into a cache. Then a watch without
+//! previous values takes over. If the cache outgrows its limit, a watch with them takes over again.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+use anyhow::{Context as _, ensure};
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::{BoxFuture, OptionFuture};
+use metastore_proto::KeyValue;
+use metastore_proto::etcdserverpb::RangeRequest;
+use metastore_revision_model::KeyRange;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::progress::Keeper;
+use crate::cluster::{Cluster, Compacted, Watch};
+use crate::format::Event;
+use crate::selection::detached;
+
+/// Memory of a cached pair besides its key and value.
+const PAIR_OVERHEAD_BYTES: usize = 256;
+/// With values of the usual maximum size, a page of the scan is then about a third of the cache's limit.
+const CACHE_BYTES_PER_PAGE_KEY: usize = 4 << 20;
+/// Keys in a response without values. etcd reads their values all the same.
+const KEYS_PAGE: usize = 1000;
+
+/// The newest pair of each key.
+struct Cache {
+    pairs: HashMap<Bytes, KeyValue>,
+    bytes: usize,
+    /// The keys that clients have deleted during the scan, which may still bring their old pairs. `None`: the scan has ended.
+    deleted: Option<HashSet<Vec<u8>>>,
+}
+
+fn memory_bytes(pair: &KeyValue) -> usize {
+    PAIR_OVERHEAD_BYTES + pair.key.len() + pair.value.len()
+}
+
+impl Cache {
+    fn new() -> Self {
+        Self { pairs: HashMap::new(), bytes: 0, deleted: Some(HashSet::new()) }
+    }
+
+    fn insert(&mut self, pair: &KeyValue) {
+        self.remove(&pair.key);
+        self.bytes += memory_bytes(pair);
+        let pair = detached(pair);
+        self.pairs.insert(pair.key.clone(), pair);
+    }
+
+    fn remove(&mut self, key: &[u8]) {
+        self.bytes -= self.pairs.remove(key).as_ref().map_or(0, memory_bytes);
+    }
+
+    /// Adds a pair of the scan, unless an event has named its key. A pair that is newer than the watch does no harm: the keeper
+    /// uses the cache only after the watch has passed the scan.
+    fn add_scanned(&mut self, pair: &KeyValue) {
+        let is_deleted = self.deleted.as_ref().is_some_and(|keys| keys.contains(&pair.key[..]));
+        if !is_deleted && !self.pairs.contains_key(&pair.key) {
+            self.insert(pair);
+        }
+    }
+
+    fn apply(&mut self, Event { is_deletion, pair, .. }: &Event) {
+        if !is_deletion {
+            return self.insert(pair);
+        }
+        self.remove(&pair.key);
+        if let Some(deleted) = &mut self.deleted {
+            deleted.insert(pair.key.to_vec());
+        }
+    }
+
+    /// Gives events their previous values, and applies them. `None`: an event does not continue the cached pair.
+    fn complete(&mut self, events: &mut [Event]) -> Option<()> {
+        // As in etcd, the previous value is that of the revision before, even if a revision changes a key twice.
+        for revision in events.chunk_by_mut(|a, b| a.revision() == b.revision()) {
+            for event in revision.iter_mut().filter(|event| event.lacks_previous()) {
+                event.previous = self.pairs.get(&event.pair.key).cloned();
+            }
+            for event in &*revision {
+                let version = self.pairs.get(&event.pair.key).map_or(0, |cached| cached.version);
+                let continues =
+                    if event.is_deletion { version > 0 } else { version + 1 == event.pair.version };
+                continues.then(|| self.apply(event))?;
+            }
+        }
+        Some(())
+    }
+}
+
+/// The result of what runs beside the watch.
+enum Step {
+    /// The cache has all keys once the watch has reached this revision.
+    Scanned(i64),
+    TooLarge,
+    /// The next watch has sent events. It takes over only near the present one, because a compaction cancels a watch that lags.
+    Received {
+        watch: Box<Watch>,
+        events: Vec<Event>,
+        /// The revision of the present watch at the response before this one.
+        goal: i64,
+    },
+}
+
+/// Reads all keys into the cache. A request cannot limit the bytes of its response, so each one asks for few values. It also names
+/// the end of their range, because etcd counts all keys up to that end.
+async fn scan(cluster: &Cluster, cache: &Mutex<Cache>, bytes_max: usize) -> anyhow::Result<Step> {
+    let page_keys = (bytes_max / CACHE_BYTES_PER_PAGE_KEY).clamp(4, 64);
+    // As a key it is the first one, and as an end it is open.
+    let edge = Bytes::from_static(b"\0");
+    let (mut borders, mut keys, mut bytes) = (vec![edge.clone()], 0, 0);
+    let note = |pair: KeyValue| {
+        if keys > 0 && keys % page_keys == 0 {
+            borders.push(Bytes::copy_from_slice(&pair.key));
+        }
+        (keys, bytes) = (keys + 1, bytes + memory_bytes(&pair));
+        bytes <= bytes_max
+    };
+    let request = |key: &Bytes, end: &Bytes, limit: usize| RangeRequest {
+        key: key.clone(),
+        range_end: end.clone(),
+        limit: limit as i64,
+        ..RangeRequest::default()
+    };
+    cluster
+        .pages(RangeRequest { keys_only: true, ..request(&edge, &edge, KEYS_PAGE) }, note)
+        .await?;
+    let mut fits = bytes <= bytes_max;
+    borders.push(edge);
+    for range in borders.windows(2) {
+        if !fits {
+            break;
+        }
+        let add = |pair: KeyValue| {
+            let mut cache = cache.lock();
+            cache.add_scanned(&pair);
+            fits = cache.bytes <= bytes_max;
+            fits
+        };
+        cluster.pages(request(&range[0], &range[1], page_keys), add).await?;
+    }
+    cache.lock().deleted = None;
+    let revision = cluster.header(&KeyRange::all()).await?.revision;
+    Ok(if fits { Step::Scanned(revision) } else { Step::TooLarge })
+}
+
+async fn receive(mut watch: Box<Watch>, goal: i64) -> anyhow::Result<Step> {
+    let events = watch.next().await?;
+    Ok(Step::Received { watch, events, goal })
+}
+
+/// The events of all keys, with their previous values.
+pub struct Events<'a> {
+    keeper: &'a Keeper,
+    watch: Watch,
+    /// The last revision that [`Self::next`] has returned.
+    revision: i64,
+    /// `None`: the member sends the previous values as long as this watch lasts.
+    cache: Option<Arc<Mutex<Cache>>>,
+    /// The next watch opens when the present one has reached this revision.
+    switch_revision: Option<i64>,
+    step: Option<BoxFuture<'a, anyhow::Result<Step>>>,
+}
+
+impl<'a> Events<'a> {
+    /// Watches the changes after a revision. The cache begins empty, because the cluster may have been restored.
+    pub async fn after(keeper: &'a Keeper, revision: i64) -> anyhow::Result<Self> {
+        let Keeper { cluster, cache_bytes, progress, .. } = keeper;
+        let watch = cluster.watch(&KeyRange::all(), revision + 1).await?;
+        let may_fit = *cache_bytes > 0 && !progress.lock().has_outgrown_cache;
+        let cache = may_fit.then(|| Arc::new(Mutex::new(Cache::new())));
+        let step = cache
+            .clone()
+            .map(|cache| async move { scan(cluster, &cache, *cache_bytes).await }.boxed());
+        Ok(Self { keeper, watch, revision, cache, switch_revision: None, step })
+    }
+
+    /// Returns when the member has last responded.
+    pub fn received(&self) -> Instant {
+        self.watch.received
+    }
+
+    /// Waits for the next events, which are whole revisions. Cancelling the call loses no events.
+    pub async fn next(&mut self) -> anyhow::Result<Vec<Event>> {
+        loop {
+            if self.switch_revision.take_if(|revision| *revision <= self.revision).is_some() {
+                self.open_next_watch();
+            }
+            let mut events = tokio::select! {
+                events = self.watch.next() => events?,
+                Some(step) = OptionFuture::from(self.step.as_mut()) => self.finish(step)?,
+            };
+            // A new watch repeats what the old one has sent meanwhile.
+            let repeated = events.partition_point(|event| event.revision() <= self.revision);
+            events.drain(..repeated);
+            let Some(last) = events.last().map(Event::revision) else { continue };
+            ensure_dense(self.revision, &events)?;
+            self.pass_through_cache(&mut events)?;
+            self.revision = last;
+            return Ok(events);
+        }
+    }
+
+    /// Opens a watch of the other kind, while the present one goes on.
+    fn open_next_watch(&mut self) {
+        let (cluster, first) = (&self.keeper.cluster, self.revision + 1);
+        let with_previous = !self.watch.has_previous;
+        self.step = Some(Box::pin(async move {
+            let watch = cluster.watch_with(&KeyRange::all(), first, with_previous).await?;
+            receive(Box::new(watch), i64::MAX).await
+        }));
+    }
+
+    /// Takes the result of a step, and returns its events.
+    fn finish(&mut self, step: anyhow::Result<Step>) -> anyhow::Result<Vec<Event>> {
+        self.step = None;
+        match step {
+            Ok(Step::Scanned(revision)) => self.switch_revision = Some(revision),
+            Ok(Step::TooLarge) => self.outgrow(),
+            Ok(Step::Received { watch, events, goal }) => {
+                if events.last().is_none_or(|last| last.revision() < goal.min(self.revision)) {
+                    self.step = Some(receive(watch, self.revision).boxed());
+                    return Ok(Vec::new());
+                }
+                self.watch = *watch;
+                if self.watch.has_previous {
+                    self.cache = None;
+                } else {
+                    tracing::info!("taking previous values from the cache");
+                }
+                return Ok(events);
+            }
+            Err(error) if error.is::<Compacted>() => self.switch_revision = Some(self.revision + 1),
+            Err(error) if self.watch.has_previous => {
+                let error = crate::text::cause(&error);
+                tracing::warn!(error, "cannot fill the cache; the member sends previous values");
+                self.cache = None;
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(Vec::new())
+    }
+
+    fn pass_through_cache(&mut self, events: &mut [Event]) -> anyhow::Result<()> {
+        let Some(mut cache) = self.cache.as_ref().map(|cache| cache.lock()) else { return Ok(()) };
+        match self.watch.has_previous {
+            true => events.iter().for_each(|event| cache.apply(event)),
+            false => cache.complete(events).context("an event contradicts the cached value")?,
+        }
+        let is_too_large = cache.bytes > self.keeper.cache_bytes;
+        drop(cache);
+        if is_too_large {
+            self.outgrow();
+        }
+        Ok(())
+    }
+
+    /// Gives the cache up, as soon as the member sends the previous values.
+    fn outgrow(&mut self) {
+        if std::mem::replace(&mut self.keeper.progress.lock().has_outgrown_cache, true) {
+            return;
+        }
+        tracing::info!("the keys do not fit into --cache-bytes; the member sends previous values");
+        match self.watch.has_previous {
+            true => (self.cache, self.step, self.switch_revision) = (None, None, None),
+            false => self.open_next_watch(),
+        }
+    }
+}
+
+/// Fails unless the events continue a revision without a gap. Some versions of etcd have lost events.
+fn ensure_dense(mut last: i64, events: &[Event]) -> anyhow::Result<()> {
+    for revision in
+        events.chunk_by(|a, b| a.revision() == b.revision()).map(|same| same[0].revision())
+    {
+        ensure!(revision == last + 1, "the member has sent revision {revision} after {last}");
+        last = revision;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn event(key: &'static str, version: i64, mod_revision: i64) -> Event {
+        let pair = KeyValue { key: key.into(), version, mod_revision, ..KeyValue::default() };
+        Event { is_deletion: version == 0, pair, previous: None }
+    }
+
+    #[test]
+    fn a_page_that_comes_after_newer_events_changes_nothing() {
+        let mut cache = Cache::new();
+        for (key, version) in [("changed", 2), ("deleted", 0)] {
+            cache.apply(&event(key, version, 5));
+            cache.add_scanned(&event(key, 1, 4).pair);
+        }
+        let mut events = [event("changed", 3, 6), event("deleted", 1, 6)];
+        assert_eq!(cache.complete(&mut events), Some(()));
+        assert_eq!(events.map(|it| it.previous), [Some(event("changed", 2, 5).pair), None]);
+    }
+
+    #[test]
+    fn an_event_that_does_not_continue_the_cache_is_refused() {
+        for wrong in [event("a", 3, 5), event("a", 1, 5), event("b", 2, 5), event("b", 0, 5)] {
+            let mut cache = Cache::new();
+            cache.add_scanned(&event("a", 1, 4).pair);
+            assert_eq!(cache.complete(&mut [wrong]), None);
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! The previous values that a keeper takes from its cache are those that the member would have sent.
+
+use futures::{StreamExt, stream};
+use metastore_proto::mvccpb::Event;
+use prost::Message;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+
+use super::*;
+
+/// Enough for several pages of the keeper's scan.
+const KEYS: u32 = 4000;
+
+/// The part of `history.proto` that has the events.
+#[derive(Message)]
+struct History {
+    #[prost(message, repeated, tag = "1")]
+    changes: Vec<Changes>,
+}
+
+#[derive(Message)]
+struct Changes {
+    #[prost(message, repeated, tag = "3")]
+    events: Vec<Event>,
+}
+
+impl Setup {
+    async fn txn(&self, success: impl IntoIterator<Item = pb::RequestOp>) {
+        let request =
+            pb::TxnRequest { success: success.into_iter().collect(), ..Default::default() };
+        self.client.kv.clone().txn(request).await.unwrap();
+    }
+
+    /// Makes random changes until the keeper logs a text, and some more.
+    async fn change_until(&self, random: &mut StdRng, keeper: &Keeper, text: &str) {
+        let mut remaining = 50;
+        while remaining > 0 {
+            let key = format!("k/{:04}", random.random_range(0..KEYS));
+            match random.random_range(0..10) {
+                0..=2 => drop(self.delete_prefix(&key[..5]).await),
+                3 => {
+                    let lease = self.grant(600).await;
+                    self.put_leased(&key, "leased", lease).await;
+                    self.revoke(lease).await;
+                }
+                // With an open end, etcd lets a revision change a key twice.
+                4 => {
+                    let (key, range_end) = ("z".into(), "\0".into());
+                    let request = pb::DeleteRangeRequest { key, range_end, prev_kv: false };
+                    let request = Some(pb::request_op::Request::RequestDeleteRange(request));
+                    let mut operations = [pb::RequestOp { request }, export::put("z", 0)];
+                    operations.rotate_left(random.random_range(0..2));
+                    self.txn(operations).await;
+                }
+                _ => {
+                    let keys = (0..10).map(|last| export::put(&format!("{}{last}", &key[..5]), 0));
+                    self.txn(keys).await;
+                }
+            }
+            remaining -= u32::from(keeper.log().contains(text));
+        }
+    }
+
+    async fn watched(&self, after: i64, last: i64) -> Vec<Event> {
+        let create = pb::WatchRequest::create(pb::WatchCreateRequest {
+            key: "\0".into(),
+            range_end: "\0".into(),
+            start_revision: after + 1,
+            prev_kv: true,
+            ..Default::default()
+        });
+        let mut client = self.client.watch.clone().max_decoding_message_size(usize::MAX);
+        let requests = stream::iter([create]).chain(stream::pending());
+        let mut responses = client.watch(requests).await.unwrap().into_inner();
+        let mut events: Vec<Event> = Vec::new();
+        while events.last().is_none_or(|it| decode(it.kv.as_ref().unwrap()).mod_revision < last) {
+            events.extend(responses.message().await.unwrap().unwrap().events);
+        }
+        events
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn previous_values_are_the_member_s_while_the_cache_fills_serves_and_overflows() {
+    within(async {
+        let seed = metastore_tests::seed();
+        println!("SEED={seed}");
+        let mut random = StdRng::seed_from_u64(seed);
+        let setup = Setup::new().await;
+        for first in (0..KEYS).step_by(100) {
+            setup.txn((first..first + 100).map(|key| export::put(&format!("k/{key:04}"), 0))).await;
+        }
+        let flags = ["--cache-bytes=2000000"];
+        let keeper = setup.keep("keeper", &flags);
+        setup.change_until(&mut random, &keeper, "from the cache").await;
+        setup.put("large", &"x".repeat(1_200_000)).await;
+        setup.put("large too", &"x".repeat(900_000)).await;
+        setup.change_until(&mut random, &keeper, "do not fit").await;
+        assert!(!keeper.log().contains("cannot"), "{}", keeper.log());
+        keeper.stop();
+
+        // Now the keys are too large from the start.
+        let keeper = setup.keep("second", &flags);
+        setup.change_until(&mut random, &keeper, "do not fit").await;
+        let last = setup.revision().await;
+        assert_eq!(setup.until_kept(last).await["holes"], 0);
+        assert!(!keeper.log().contains("from the cache"));
+
+        let kept = setup.files("000001/changes").into_iter().flat_map(|file| {
+            let content = zstd::decode_all(File::open(file).unwrap()).unwrap();
+            History::decode(&content[..]).unwrap().changes
+        });
+        let kept: Vec<_> = kept.flat_map(|changes| changes.events).collect();
+        let first = decode(kept[0].kv.as_ref().unwrap()).mod_revision;
+        let watched = setup.watched(first - 1, last).await;
+        let shown = |event: &Event| {
+            (event.r#type, event.kv.as_ref().map(decode), event.prev_kv.as_ref().map(decode))
+        };
+        for (kept, watched) in kept.iter().zip(&watched) {
+            assert_eq!(shown(kept), shown(watched));
+        }
+        assert_eq!(kept.len(), watched.len());
+    })
+    .await;
+}
