@@ -315,7 +315,7 @@ impl Search<'_> {
                 }
                 if found.is_none() && joint != Joint::Continues {
                     let end = format!("{}, revision {}", time(*complete_ms), position.revision);
-                    warnings.push(format!("the history ends at {end}, and does not reach this cluster's present; a later deletion is not in it"));
+                    warnings.push(format!("the history ends at {end}, and does not reach this cluster's present; a later deletion is not in it; if the keeper runs, wait for its next upload"));
                 }
                 if found.is_none() {
                     found = self.last_in_timeline(newest, position.revision).await?;
@@ -327,8 +327,9 @@ impl Search<'_> {
                     return Ok(earlier(past));
                 }
                 let past = found.ok_or_else(|| {
-                    let advice = match timelines.len() {
-                        1 => "`log` shows its changes, and --at takes any moment",
+                    let advice = match (warnings.last(), timelines.len()) {
+                        (Some(ends_early), _) => ends_early,
+                        (_, 1) => "`log` shows its changes, and --at takes any moment",
                         _ => {
                             "before that is a hole; find the moment with `log`, and give it as --at"
                         }
@@ -363,7 +364,7 @@ impl Search<'_> {
             };
             ensure!(
                 end >= Some(past.revision),
-                "revision {} is neither in the newest timeline nor in the cluster; --timeline chooses an older one",
+                "revision {} is neither in the newest timeline nor in the cluster; wait for the keeper's next upload, or choose an older timeline with --timeline",
                 past.revision
             );
         }

@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use crate::bucket::Bucket;
 use crate::text::{now_ms, time};
-use crate::timeline::{End, Timeline};
+use crate::timeline::{End, Gap, Timeline};
 
 /// The state of a kept history.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -92,8 +92,11 @@ impl Status {
                 fault = timeline.verify(end.position.revision, folder).await.err();
             }
             if let Some(fault) = fault {
-                status.error =
-                    format!("timeline {}: {}", timeline.number, crate::text::cause(&fault));
+                let cause = crate::text::cause(&fault);
+                status.error = match fault.is::<Gap>() {
+                    true => cause,
+                    false => format!("timeline {}: {cause}", timeline.number),
+                };
             }
         }
         Ok(status)

@@ -229,6 +229,13 @@ async fn deletions_on_both_sides_of_the_history_s_end_are_named() {
         let plan = setup.run(&["undo", "prefix=a/", &setup.from(), "--dry-run"]);
         assert_has(&plan, &format!("--at={whole} includes them"));
         setup.refuses(&["export", &setup.from(), &setup.path("buckets")], "is no regular file");
+
+        let at = format!("--at={}", setup.put("b", "").await);
+        setup.delete_prefix("b").await;
+        setup.put("other", "").await;
+        setup.forget().await;
+        setup.refuses(&["undo", "key=b", &setup.from()], "a later deletion is not in it");
+        setup.refuses(&["undo", "key=b", &setup.from(), &at], "wait for the keeper's next upload");
     })
     .await;
 }
@@ -502,7 +509,7 @@ async fn a_damaged_or_missing_file_is_named_and_the_next_snapshot_ends_it() {
         assert_has(&log, "lacks the revisions 3 to 3");
         let revisions = log.lines().filter_map(|line| line.split_whitespace().next()?.parse().ok());
         assert_eq!(revisions.collect::<Vec<i64>>(), [2, 4, 5]);
-        setup.refuses(&verify, "lacks the revisions 3 to 3");
+        setup.refuses(&verify, "Error: timeline 1 lacks the revisions 3 to 3");
         assert_eq!(setup.exported("2"), Ok(2));
 
         // Only a snapshot has the users, so a new user makes one.
