@@ -11,6 +11,7 @@ use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
@@ -30,6 +31,7 @@ use crate::raft_types::{
     Applied, LogId, StoredMembership, TypeConfig, decode_membership, encode_membership, position,
     position_to_log_id,
 };
+use crate::runtime::{run_blocking, simulate_latency};
 use crate::state_machine::{
     AppliedState, CommittedEntry, EntryPayload, LogPosition, Responder, SnapshotFiles,
     StateMachine, StateMachineError,
@@ -45,6 +47,8 @@ const CHUNKS_IN_FLIGHT_MAX: usize = 4;
 /// Most entries that the core's thread applies by itself when there are cores for both threads:
 /// about the work that two changes of thread are worth.
 const INLINE_ENTRIES_MAX: usize = 8;
+/// Longest virtual time that a simulation takes to install a snapshot: more than its election timeout.
+const SIMULATED_INSTALL_MAX: Duration = Duration::from_millis(400);
 
 /// Tells the owner once that this member cannot go on.
 pub(crate) struct FatalReporter {
@@ -528,7 +532,6 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
         self.building.store(true, Ordering::Release);
         SnapshotBuilder {
             state_machine: self.state_machine.clone(),
-            inline: matches!(self.execution, Execution::Inline),
             counters: self.counters.clone(),
             building: self.building.clone(),
         }
@@ -539,6 +542,7 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
         meta: &SnapshotMetaOf<TypeConfig>,
         snapshot: SnapshotFiles,
     ) -> Result<(), io::Error> {
+        simulate_latency(SIMULATED_INSTALL_MAX).await;
         let job = Job::Install {
             directory: snapshot.directory,
             applied: AppliedState {
@@ -587,7 +591,6 @@ fn to_openraft_snapshot(files: SnapshotFiles) -> io::Result<SnapshotOf<TypeConfi
 /// Builds one snapshot on a blocking thread.
 pub struct SnapshotBuilder {
     state_machine: Arc<dyn StateMachine>,
-    inline: bool,
     counters: Arc<Counters>,
     building: Arc<AtomicBool>,
 }
@@ -597,15 +600,10 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
 
     async fn build_snapshot(&mut self) -> Result<SnapshotOf<TypeConfig, SnapshotFiles>, io::Error> {
         let state_machine = self.state_machine.clone();
-        let files = if self.inline {
-            state_machine.build_snapshot()
-        } else {
-            tokio::task::spawn_blocking(move || state_machine.build_snapshot())
-                .await
-                .map_err(io::Error::other)?
-        };
+        let files =
+            run_blocking(move || state_machine.build_snapshot().map_err(io::Error::other)).await;
         self.counters.snapshots_built.fetch_add(1, Ordering::Relaxed);
-        to_openraft_snapshot(files.map_err(io::Error::other)?)
+        to_openraft_snapshot(files?)
     }
 }
 

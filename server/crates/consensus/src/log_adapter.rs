@@ -20,6 +20,7 @@ use crate::raft_types::{
     Entry, LogId, Payload, RaftVote, TypeConfig, log_id, position, position_to_log_id,
     vote_from_message, vote_to_message,
 };
+use crate::runtime::run_blocking;
 
 /// Most bytes of entries in one message to a follower and in one read for apply; etcd's limit.
 /// An entry that is larger travels alone.
@@ -62,7 +63,7 @@ impl LogAdapter {
             return self.read(from, to, READ_BYTES_MAX);
         }
         let log = self.clone();
-        tokio::task::spawn_blocking(move || log.read(from, to, READ_BYTES_MAX)).await?
+        run_blocking(move || log.read(from, to, READ_BYTES_MAX)).await
     }
 
     /// The part of `range` that the log has, as `[from, to)`.

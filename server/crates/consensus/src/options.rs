@@ -52,8 +52,8 @@ pub struct ConsensusOptions {
     /// How long a snapshot transfer may stand still before it is given up; default 30 s. There is
     /// no limit on its total time.
     pub snapshot_progress_timeout: Duration,
-    /// Seed of the election timeouts; `None` (the default) takes one from the operating system.
-    /// For simulations.
+    /// For simulations only: seeds the election timeouts, and runs blocking work on the Raft thread
+    /// with seeded delays. `None` (the default): random timeouts and real threads.
     pub random_seed: Option<u64>,
 }
 

@@ -1,7 +1,8 @@
-//! The runtime that openraft runs on: tokio, with a generator that can be seeded.
+//! The runtime that openraft runs on: tokio, with randomness and blocking work that a simulation can replay.
 
 use std::cell::Cell;
 use std::future::Future;
+use std::io;
 use std::time::Duration;
 
 use openraft::OptionalSend;
@@ -9,27 +10,50 @@ use openraft_rt::AsyncRuntime;
 use openraft_rt_tokio::{
     TokioInstant, TokioMpsc, TokioMutex, TokioOneshot, TokioRuntime, TokioWatch,
 };
-use rand::SeedableRng;
 use rand::rngs::SmallRng;
+use rand::{RngExt, SeedableRng};
+
+/// Longest virtual time that blocking work takes in a simulation.
+const SIMULATED_WORK_MAX: Duration = Duration::from_millis(3);
 
 thread_local! {
-    /// Seed of the next generator of this thread. All members of a simulation share one thread,
-    /// hence one sequence.
+    /// Seed of the next generator of this thread; `None` outside a simulation. All members of a
+    /// simulation share one thread, hence one sequence.
     static NEXT_SEED: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
-/// Makes the election timeouts of this thread a function of `seed`.
+/// Makes the election timeouts and the order of blocking work on this thread a function of `seed`.
 pub(crate) fn seed_this_thread(seed: u64) {
     NEXT_SEED.with(|cell| cell.set(Some(seed)));
 }
 
-fn next_seed() -> u64 {
-    NEXT_SEED.with(|cell| {
-        let seed = cell.get().unwrap_or_else(rand::random::<u64>);
-        // SplitMix64's increment: neighbouring seeds give unrelated generators.
-        cell.set(Some(seed.wrapping_add(0x9e37_79b9_7f4a_7c15)));
-        seed
-    })
+/// Returns the next generator of a simulation, or `None` outside of one.
+fn seeded_rng() -> Option<SmallRng> {
+    let seed = NEXT_SEED.get()?;
+    // SplitMix64's increment: neighbouring seeds give unrelated generators.
+    NEXT_SEED.set(Some(seed.wrapping_add(0x9e37_79b9_7f4a_7c15)));
+    Some(SmallRng::seed_from_u64(seed))
+}
+
+/// Lets up to `max` of virtual time pass in a simulation, so that other events overlap the work that follows.
+/// Returns at once outside of one.
+pub(crate) async fn simulate_latency(max: Duration) {
+    if let Some(mut rng) = seeded_rng() {
+        tokio::time::sleep(rng.random_range(Duration::ZERO..=max)).await;
+    }
+}
+
+/// Runs disk work off the Raft thread, which has to send heartbeats meanwhile.
+///
+/// A simulation runs it in the calling task: the moment at which a real thread finishes cannot be replayed.
+pub(crate) async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    if NEXT_SEED.get().is_none() {
+        return tokio::task::spawn_blocking(work).await?;
+    }
+    simulate_latency(SIMULATED_WORK_MAX).await;
+    work()
 }
 
 /// [`TokioRuntime`] but for [`AsyncRuntime::thread_rng`], which openraft draws its election
@@ -83,7 +107,7 @@ impl AsyncRuntime for Runtime {
     }
 
     fn thread_rng() -> Self::ThreadLocalRng {
-        SmallRng::seed_from_u64(next_seed())
+        seeded_rng().unwrap_or_else(|| SmallRng::seed_from_u64(rand::random()))
     }
 
     type Mpsc = TokioMpsc;

@@ -27,6 +27,7 @@ use crate::raft_types::{
     stored_membership_from_message, stored_membership_to_message, vote_from_message,
     vote_to_message,
 };
+use crate::runtime::run_blocking;
 use crate::state_machine::{AppliedState, SnapshotFiles, StateMachine};
 
 /// Bytes of a file in one frame.
@@ -42,13 +43,6 @@ type SendError = StreamingError<TypeConfig>;
 
 fn unreachable(reason: impl ToString) -> SendError {
     StreamingError::Unreachable(Unreachable::from_string(reason))
-}
-
-/// Runs blocking file work off the Raft thread.
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> io::Result<T> + Send + 'static,
-) -> io::Result<T> {
-    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
 /// Sends a snapshot and waits until it is installed or refused.
@@ -86,7 +80,7 @@ async fn transfer(
     // The files stay whole until `snapshot` is dropped, at the end of this function.
     let directory = snapshot.snapshot.directory.clone();
     let listed = directory.clone();
-    let files = blocking(move || list_files(&listed)).await?;
+    let files = run_blocking(move || list_files(&listed)).await?;
     writer.put(&frame(peer::snapshot_frame::Frame::Start(peer::SnapshotStart {
         vote: Some(vote_to_message(&vote)),
         position: snapshot.meta.last_log_id.map(log_id_to_message),
@@ -102,12 +96,12 @@ async fn transfer(
     for (name, size) in files {
         // One after the other: a store may have more files than the process may open.
         let path = directory.join(&name);
-        let mut file = blocking(move || File::open(path)).await?;
+        let mut file = run_blocking(move || File::open(path)).await?;
         let mut left = size;
         let mut checksum = 0;
         while left > 0 {
             let length = left.min(CHUNK_BYTES as u64) as usize;
-            let (returned, data) = blocking(move || {
+            let (returned, data) = run_blocking(move || {
                 let mut data = vec![0; length];
                 file.read_exact(&mut data)?;
                 Ok((file, data))
@@ -257,7 +251,8 @@ impl SnapshotService {
         };
         let state_machine = self.state_machine.clone();
         let directory =
-            blocking(move || state_machine.incoming_directory().map_err(io::Error::other)).await?;
+            run_blocking(move || state_machine.incoming_directory().map_err(io::Error::other))
+                .await?;
         let incoming = Incoming(directory.clone());
         self.receive_files(connection, &directory, start.files).await?;
         self.counters.snapshots_received.fetch_add(1, Ordering::Relaxed);
@@ -283,7 +278,7 @@ impl SnapshotService {
         let mut checksums = Vec::with_capacity(files.len());
         for expected in files {
             let path = directory.join(plain_name(&expected.name)?);
-            let mut file = blocking(move || File::create_new(path)).await?;
+            let mut file = run_blocking(move || File::create_new(path)).await?;
             let mut left = expected.size;
             let mut unsynced = 0;
             let mut checksum = 0;
@@ -299,7 +294,7 @@ impl SnapshotService {
                 if is_due {
                     unsynced = 0;
                 }
-                file = blocking(move || {
+                file = run_blocking(move || {
                     file.write_all(&data)?;
                     if is_due {
                         file.sync_data()?;
@@ -308,7 +303,7 @@ impl SnapshotService {
                 })
                 .await?;
             }
-            blocking(move || file.sync_all()).await?;
+            run_blocking(move || file.sync_all()).await?;
             // All that is left may have arrived, so that the sender waits. One that is gone is noticed by the next frame.
             let _ = answer(connection, peer::snapshot_answer::Result::Working(true)).await;
             checksums.push(checksum);
@@ -321,7 +316,7 @@ impl SnapshotService {
             return Err(io::Error::other("a file arrived with another checksum"));
         }
         let directory = directory.to_owned();
-        blocking(move || File::open(directory)?.sync_all()).await
+        run_blocking(move || File::open(directory)?.sync_all()).await
     }
 
     async fn next_chunk(&self, connection: &mut Connection) -> io::Result<Bytes> {
