@@ -59,6 +59,10 @@ fix: ## format, apply lints' suggestions, write the generated pages
 soak: ## the tests that start members, again and again: ROUNDS=20
 	@$(ENVIRONMENT); $(BUILD_TESTS); for round in $$(seq $${ROUNDS:-20}); do echo "round $$round"; cargo test --workspace --test members -- --include-ignored; done
 
+.PHONY: simulate
+simulate: ## simulate clusters with fresh seeds: DURATION=10m or SEEDS=2000; SEED=N replays one; PROFILE=dev builds sooner
+	@$(ENVIRONMENT) $(or $(PROFILE),release); cargo test --workspace --profile $(or $(PROFILE),release) --test cluster_simulation -- --ignored --nocapture
+
 .PHONY: fuzz
 fuzz: ## fuzzing that follows the coverage, ten minutes for each of five targets: TARGETS="options log"
 	@tests/fuzz/run.sh $(TARGETS)

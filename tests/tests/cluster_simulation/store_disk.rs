@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::ffi::OsString;
 use std::fs;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io;
 use std::os::fd::BorrowedFd;
 use std::os::unix::fs::MetadataExt;
@@ -60,7 +61,11 @@ impl Contents {
                     is_folder: metadata.is_dir(),
                 })
             });
-            let names = names.collect::<io::Result<_>>()?;
+            // Another thread removes replaced files meanwhile.
+            let is_gone = |name: &io::Result<Entry>| {
+                name.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+            };
+            let names = names.filter(|name| !is_gone(name)).collect::<io::Result<_>>()?;
             self.folders.insert(metadata.ino(), names);
         } else {
             self.files.insert(metadata.ino(), fs::read(path)?);
@@ -108,19 +113,19 @@ impl StoreDisk {
     /// Contents after a power failure now: everything that was synced, and of the rest sometimes more, all
     /// names or none and any of the files.
     pub(crate) fn contents_after_power_failure(&self, random: &mut StdRng) -> io::Result<Contents> {
+        // The lock stops a background compaction at its next sync, so the files are those of one moment.
+        let synced = SYNCED.lock();
         let mut written = Contents::default();
         written.read_all(&self.folder())?;
-        let mut left = SYNCED.lock()[&self.folder()].clone();
+        let mut left = synced[&self.folder()].clone();
         if random.random_bool(0.5) {
             left.folders = written.folders;
         }
-        let mut written: Vec<_> = written.files.into_iter().collect();
-        written.sort_unstable_by_key(|(inode, _)| *inode);
-        for (inode, content) in written {
-            if random.random_bool(0.5) {
-                left.files.insert(inode, content);
-            }
-        }
+        // One draw for all files: their number depends on how far the threads that remove old ones have got.
+        let salt: u64 = random.random();
+        let hasher = BuildHasherDefault::<DefaultHasher>::default();
+        let survives = |content: &[u8]| hasher.hash_one((salt, content)).is_multiple_of(2);
+        left.files.extend(written.files.into_iter().filter(|(_, content)| survives(content)));
         Ok(left)
     }
 

@@ -10,6 +10,7 @@ use futures::future::BoxFuture;
 use metastore_keyspace::Proposal;
 use metastore_keyspace::auth::Credentials;
 use metastore_member::Member as Server;
+use metastore_proto::RequestError;
 use metastore_proto::etcdserverpb as pb;
 use metastore_proto::mvccpb::Event;
 use metastore_proto::mvccpb::event::EventType;
@@ -25,6 +26,7 @@ use tokio::time::Instant;
 use crate::administrator::Changes;
 use crate::leases::LeaseEnds;
 use crate::member::{Door, Request};
+use crate::replay;
 
 const KEYS: u32 = 4;
 /// A call that takes longer has an unknown outcome.
@@ -46,6 +48,10 @@ pub(crate) struct Shared {
     pub(crate) watches: Mutex<Vec<WatchRecord>>,
     /// Changes by the administrator.
     pub(crate) changes: Changes,
+    /// Whether permissions are still being changed.
+    pub(crate) changing_permissions: AtomicBool,
+    /// Keys that the guest has lost, each with the last revision at which it could write.
+    pub(crate) revocations: Mutex<Vec<(String, i64)>>,
     pub(crate) lease_ends: Arc<LeaseEnds>,
     failures: Arc<Mutex<Vec<String>>>,
     /// Everything happens on one thread, so a counter is a clock that never stands still.
@@ -68,6 +74,8 @@ impl Shared {
             operations: Mutex::default(),
             watches: Mutex::default(),
             changes: Changes::default(),
+            changing_permissions: AtomicBool::new(false),
+            revocations: Mutex::default(),
             lease_ends,
             failures,
             stamps: AtomicI64::new(1),
@@ -98,9 +106,53 @@ impl Shared {
         self.failures.lock().extend(failure);
     }
 
-    fn stamp(&self) -> i64 {
+    pub(crate) fn stamp(&self) -> i64 {
         self.stamps.fetch_add(1, Ordering::Relaxed)
     }
+
+    pub(crate) fn next_value(&self) -> (Value, Bytes) {
+        let value = self.values.fetch_add(1, Ordering::Relaxed);
+        (value, value.to_string().into())
+    }
+
+    /// Adds an operation that has just ended to the history.
+    pub(crate) fn record(&self, client: u32, call: i64, key: &str, action: Action) {
+        replay::record((client, call, key, &action));
+        let recorded = Recorded { client, call, end: self.stamp(), key: key.to_owned(), action };
+        self.operations.lock().push(recorded);
+    }
+}
+
+/// Returns the credentials of all clients but the guest. They have no effect while authentication is disabled.
+pub(crate) fn root() -> Credentials {
+    Credentials::CommonName("root".into())
+}
+
+/// Makes a linearizable read in the steps of the Range RPC. `None`: there was no response.
+pub(crate) async fn read(
+    door: &Door,
+    key: &str,
+    credentials: Credentials,
+) -> Option<Result<Action, RequestError>> {
+    let request = pb::RangeRequest { key: key.to_owned().into(), ..Default::default() };
+    let response = ask(door, move |member| {
+        Box::pin(async move {
+            let keyspace = &member.keyspace;
+            keyspace.linearize().await?;
+            let authorized = keyspace.authorize(&credentials, |state, identity| {
+                state.check_range(identity, &request.key, &request.range_end)
+            });
+            authorized.await?;
+            let response = keyspace.reader().range(&request).expect("a valid read");
+            let revision = response.header.expect("responses have headers").revision;
+            let seen = response.kvs.first().map(|pair| {
+                let pair = pair.decode().expect("the store's own pair");
+                (value_of(&pair.value), pair.mod_revision)
+            });
+            Ok(Action::Get { seen, revision })
+        })
+    });
+    response.await
 }
 
 /// Runs something on a member. `None`: it is down, ended meanwhile, or did not answer in time; what
@@ -165,15 +217,9 @@ impl Client {
             7..9 => Some(self.swap(&key).await),
             _ => Some(self.delete(&key).await),
         };
-        let Some(action) = action else { return };
-        let end = self.shared.stamp();
-        let recorded = Recorded { client: self.id, call, end, key, action };
-        self.shared.operations.lock().push(recorded);
-    }
-
-    fn next_value(&self) -> (Value, Bytes) {
-        let value = self.shared.values.fetch_add(1, Ordering::Relaxed);
-        (value, value.to_string().into())
+        if let Some(action) = action {
+            self.shared.record(self.id, call, &key, action);
+        }
     }
 
     fn some_door(&mut self) -> Door {
@@ -181,26 +227,15 @@ impl Client {
     }
 
     async fn get(&mut self, key: &str) -> Option<Action> {
-        let request = pb::RangeRequest { key: key.to_owned().into(), ..Default::default() };
-        let door = self.some_door();
-        let response = ask(&door, move |member| {
-            Box::pin(async move {
-                member.replication.linearize().await.ok()?;
-                Some(member.keyspace.reader().range(&request).expect("a valid read"))
-            })
-        });
-        let response = response.await??;
-        let revision = response.header.expect("answers have headers").revision;
-        let seen = response.kvs.first().map(|pair| {
-            let pair = pair.decode().expect("the store's own pair");
-            (value_of(&pair.value), pair.mod_revision)
-        });
-        self.seen.insert(key.to_owned(), seen.map_or(0, |(_, revision)| revision));
-        Some(Action::Get { seen, revision })
+        let action = read(&self.some_door(), key, root()).await?.ok()?;
+        if let Action::Get { seen, .. } = action {
+            self.seen.insert(key.to_owned(), seen.map_or(0, |(_, revision)| revision));
+        }
+        Some(action)
     }
 
     async fn put(&mut self, key: &str) -> Action {
-        let (value, bytes) = self.next_value();
+        let (value, bytes) = self.shared.next_value();
         let request =
             pb::PutRequest { key: key.to_owned().into(), value: bytes, ..Default::default() };
         let revision = match self.write(request).await {
@@ -215,7 +250,7 @@ impl Client {
     }
 
     async fn swap(&mut self, key: &str) -> Action {
-        let (value, bytes) = self.next_value();
+        let (value, bytes) = self.shared.next_value();
         let expected = self.seen.get(key).copied().unwrap_or(0);
         let put = pb::PutRequest { key: key.to_owned().into(), value: bytes, ..Default::default() };
         let request = pb::TxnRequest {
@@ -261,7 +296,7 @@ impl Client {
     {
         let door = self.some_door();
         let answer = ask(&door, move |member| {
-            Box::pin(async move { member.keyspace.propose(request, &Credentials::None).await })
+            Box::pin(async move { member.keyspace.propose(request, &root()).await })
         });
         let started = Instant::now();
         let response = answer.await?.ok()?;
@@ -319,6 +354,7 @@ pub(crate) async fn watcher(shared: Arc<Shared>, id: u32, seed: u64) {
                 let changes: Vec<Change> = response.events.iter().map(change).collect();
                 next = changes.last().map_or(next, |last| last.revision + 1);
                 let revision = output.header_revision;
+                replay::record(("watch", id, revision, next));
                 shared.watches.lock()[place].responses.push(WatchSeen { revision, changes });
             }
         })

@@ -18,6 +18,7 @@ use rand::rngs::StdRng;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc;
 
+use crate::replay;
 use crate::weather::Weather;
 
 /// Bytes on their way in one direction, after which the sender waits.
@@ -331,6 +332,7 @@ impl AsyncWrite for Stream {
         let free_at = free_at.entry(pipe.from).or_default();
         *free_at = free_at.max(*now as f64) + length as f64 / weather.bytes_per_tick;
         let at = before.max(*free_at as u64 + weather.latency(random, pipe.from, pipe.to));
+        replay::record(("send", pipe.from, pipe.to, at, &bytes[..length]));
         pipe.chunks.push_back((at, bytes[..length].to_vec()));
         pipe.bytes += length;
         Poll::Ready(Ok(length))

@@ -13,18 +13,16 @@
 //! Logs are purged early, so members that join or were away get snapshots. Such members also get the leadership,
 //! because then they have to send what they received.
 //!
-//! `SEED=N cargo test --workspace --test simulation` replays one run: the same operations,
-//! faults and delays. tokio orders tasks that are ready at the same time by a generator of its own, so a rare
-//! failure may need a few repetitions.
+//! A seed replays exactly, and a failure prints the command for it. Add `RUST_LOG=info` for the members' logs. `make simulate`
+//! explores fresh seeds.
 
 #![allow(missing_docs, clippy::unwrap_used)]
 
-use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::num::NonZero;
-use std::panic;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Once};
+use std::env;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use metastore_consensus::ConsensusStatus;
@@ -34,26 +32,21 @@ use metastore_proto::internal::membership_command::Change as MemberChange;
 use metastore_tests::history::{Change, History};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 use tokio::sync::oneshot;
 
-#[path = "simulation/administrator.rs"]
 mod administrator;
-#[path = "simulation/clients.rs"]
 mod clients;
-#[path = "simulation/leases.rs"]
+mod invariants;
 mod leases;
-#[path = "simulation/member.rs"]
 mod member;
-#[path = "simulation/network.rs"]
 mod network;
-#[path = "simulation/observer.rs"]
 mod observer;
-#[path = "simulation/store_disk.rs"]
+mod permissions;
+mod replay;
 mod store_disk;
-#[path = "simulation/version.rs"]
 mod version;
-#[path = "simulation/weather.rs"]
 mod weather;
 
 use administrator::{MEMBER_ID_MAX, administrator};
@@ -62,12 +55,22 @@ use leases::tenant;
 use member::{Clock, End, Member, Request, Surroundings, peer_url};
 use network::Network;
 use observer::SnapshotCounts;
+use replay::Scenario;
 use weather::Weather;
 
-/// Runs with fresh seeds, for an effort of 1.
-const FRESH_RUNS: u64 = 2;
+/// Seeds of `make test`, for an effort of 1.
+const RUNS: u64 = 2;
+/// Every seed that has ever failed. A change of the code changes what a seed plays, so each bug also has a test of its own.
+const FAILED_SEEDS: &[u64] = &[
+    // A leader that had missed the commit of its own removal never exited.
+    1573,
+];
+/// How long `make simulate` runs by default.
+const EXPLORATION: Duration = Duration::from_secs(10 * 60);
+/// One of so many seeds plays [`transfers_during_snapshots`] instead of random faults.
+const SCENARIOS: u64 = 9;
 /// Runs within which a log that does not sync is found; each finds it more often than not.
-const FORGETFUL_RUNS_MAX: u32 = 40;
+const FORGETFUL_RUNS_MAX: u64 = 40;
 const CLIENTS: u32 = 5;
 const WATCHERS: u32 = 2;
 const TENANTS: u32 = 3;
@@ -86,23 +89,9 @@ const STEADY_TICKS: u64 = 2_000;
 const SILENT_TICKS: u64 = 1_000;
 /// Acknowledged writes that show that a cluster works.
 const SOME_WRITES: u64 = 20;
-
-thread_local! {
-    /// Whether something in the simulation of this thread has panicked: runtimes go on then.
-    static PANICKED: Cell<bool> = const { Cell::new(false) };
-}
-
-/// Lets every panic end the simulation that it happens in.
-fn note_panics() {
-    static ONCE: Once = Once::new();
-    ONCE.call_once(|| {
-        let hook = panic::take_hook();
-        panic::set_hook(Box::new(move |info| {
-            PANICKED.set(true);
-            hook(info);
-        }));
-    });
-}
+/// How long a leadership transfer may take, and how long after it a cluster must be whole again.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
+const TRANSFER_RECOVERY_TICKS: u64 = 4_000;
 
 /// Planned event of a tick.
 #[derive(Clone, Copy, Debug)]
@@ -112,6 +101,7 @@ enum Event {
     End { member: u64, end: End },
     Start { member: u64 },
     FastDisk { member: u64 },
+    Transfer { to: u64 },
 }
 
 /// Options of a simulation.
@@ -152,10 +142,13 @@ const SLOW_DISKS: Plan = Plan {
     is_forgetful: false,
     weather: Some(Weather::SLOW_DISKS),
 };
+/// Three members between which a snapshot takes a while.
+const NARROW_LINKS: Plan = Plan { weather: Some(Weather::NARROW_LINKS), ..SLOW_DISKS };
 
 struct Simulation {
     tick: u64,
     random: StdRng,
+    has_faults: bool,
     weather: Weather,
     network: Network,
     members: BTreeMap<u64, Member>,
@@ -166,24 +159,22 @@ struct Simulation {
     snapshots: Arc<SnapshotCounts>,
     /// Members that have stopped at a command of the newer version.
     upgrades: u64,
-    /// Faults so far, for the message of a failure.
-    faults: Vec<String>,
-    _directory: tempfile::TempDir,
+    /// Faults and repairs so far.
+    faults: u64,
 }
 
 impl Simulation {
     fn new(seed: u64, plan: Plan) -> Self {
-        note_panics();
-        PANICKED.set(false);
-        let directory = disks();
         let mut random = StdRng::seed_from_u64(seed);
         let weather = plan.weather.unwrap_or_else(|| Weather::draw(&mut random));
+        println!("{weather:?}");
         let surroundings = Surroundings {
             weather,
             network: Network::new(seed, weather),
             failures: Arc::default(),
             lease_ends: Arc::default(),
             snapshots: Arc::default(),
+            invariants: Arc::default(),
             engine: match seed % ENGINES {
                 0 => "rocksdb",
                 _ => "memory",
@@ -192,7 +183,7 @@ impl Simulation {
         };
         let mut members = BTreeMap::new();
         for id in 1..=MEMBER_ID_MAX {
-            let own = directory.path().join(id.to_string());
+            let own = env::temp_dir().join(id.to_string());
             members.insert(id, Member::new(id, own, surroundings.clone(), seed));
         }
         let Surroundings { network, failures, lease_ends, snapshots, .. } = surroundings;
@@ -209,6 +200,10 @@ impl Simulation {
             clients.runtime.spawn(tenant(shared.clone(), id, seed));
         }
         clients.runtime.spawn(administrator(shared.clone(), plan, seed));
+        if plan.has_faults && random.random_bool(0.5) {
+            shared.changing_permissions.store(true, Ordering::Relaxed);
+            clients.runtime.spawn(permissions::change_permissions(shared.clone(), seed));
+        }
         let first_members: Vec<u64> = (1..=plan.first_members).collect();
         for id in &first_members {
             let member = members.get_mut(id).unwrap();
@@ -219,6 +214,7 @@ impl Simulation {
         Self {
             tick: 0,
             random,
+            has_faults: plan.has_faults,
             weather,
             network,
             members,
@@ -228,13 +224,13 @@ impl Simulation {
             failures,
             snapshots,
             upgrades: 0,
-            faults: vec![format!("{weather:?}")],
-            _directory: directory,
+            faults: 0,
         }
     }
 
     fn step(&mut self) -> Result<(), String> {
         self.tick += 1;
+        replay::set_time(self.tick);
         self.shared.lease_ends.now.store(self.tick, Ordering::Relaxed);
         for event in self.events.remove(&self.tick).unwrap_or_default() {
             self.happen(event);
@@ -246,8 +242,8 @@ impl Simulation {
         self.clients.run_until(self.tick);
         self.follow_administrator();
         self.upgrade_stopped_members();
-        if PANICKED.take() {
-            return Err("something panicked, see above".into());
+        if self.has_faults && self.tick < FAULTS_END {
+            self.disturb_snapshots();
         }
         match self.failures.lock().first() {
             Some(failure) => Err(failure.clone()),
@@ -297,6 +293,33 @@ impl Simulation {
         }
     }
 
+    /// Aims leadership transfers and crashes at members that are receiving a snapshot.
+    fn disturb_snapshots(&mut self) {
+        let receivers = std::mem::take(&mut *self.snapshots.receivers.lock());
+        for member in receivers {
+            let running = self.running();
+            let any = running.choose(&mut self.random).copied().unwrap_or(member);
+            let event = match self.random.random_range(0..6) {
+                0 => Event::Transfer { to: member },
+                1 => Event::Transfer { to: any },
+                2 => Event::End { member, end: End::PowerLost },
+                _ => continue,
+            };
+            self.later(1, 400, event);
+        }
+    }
+
+    /// Requests a leadership transfer of every member that runs. Only a leader acts on it.
+    fn transfer_leadership(&mut self, to: u64) {
+        self.note(format!("transfer the leadership to {to}"));
+        for id in self.running() {
+            drop(self.begin(id, move |member| {
+                let consensus = member.replication.consensus.clone();
+                Box::pin(async move { consensus.transfer_leader(to, TRANSFER_TIMEOUT).await })
+            }));
+        }
+    }
+
     /// Goes on until something is true.
     fn step_until(
         &mut self,
@@ -319,7 +342,9 @@ impl Simulation {
     }
 
     fn note(&mut self, what: String) {
-        self.faults.push(format!("{:>6} {what}", self.tick));
+        println!("{:>6} {what}", self.tick);
+        replay::record(what);
+        self.faults += 1;
     }
 
     fn happen(&mut self, event: Event) {
@@ -338,7 +363,9 @@ impl Simulation {
             Event::End { member, end } => {
                 self.note(format!("end {member}: {end:?}"));
                 self.members.get_mut(&member).unwrap().end(end);
-                self.later(20, 1_500, Event::Start { member });
+                // A quick restart returns into the election or the write that was under way.
+                let latest = if self.random.random_bool(0.25) { 20 } else { 1_500 };
+                self.later(1, latest, Event::Start { member });
             }
             Event::Start { member } if self.members[&member].gone => {}
             Event::Start { member } => {
@@ -349,6 +376,7 @@ impl Simulation {
             Event::FastDisk { member } => {
                 self.members[&member].slow_disk(0);
             }
+            Event::Transfer { to } => self.transfer_leadership(to),
         }
     }
 
@@ -360,7 +388,7 @@ impl Simulation {
         let id = up[self.random.random_range(0..up.len())];
         let exists = |other: &&Member| other.id != id && other.exists();
         let others: Vec<u64> = self.members.values().filter(exists).map(|other| other.id).collect();
-        match self.random.random_range(0..9) {
+        match self.random.random_range(0..10) {
             0 => {
                 self.note(format!("isolate {id}"));
                 let pairs =
@@ -394,6 +422,12 @@ impl Simulation {
             7 => {
                 self.note(format!("{id} is of the newer version, and proposes a new command"));
                 self.propose_new_command(id);
+            }
+            8 if self.random.random_bool(0.5) => {
+                self.note("all members lose power".into());
+                for member in up {
+                    self.happen(Event::End { member, end: End::PowerLost });
+                }
             }
             _ => {
                 let delay = self.random.random_range(5..=150);
@@ -470,7 +504,7 @@ impl Simulation {
         answers.map(|answer| self.until_answered(answer)).collect()
     }
 
-    /// Begins something on a member, which must be up.
+    /// Begins something on a member. One that is down never responds.
     fn begin<T: Send + 'static>(
         &self,
         id: u64,
@@ -483,9 +517,9 @@ impl Simulation {
                 let _ = answer.send(question(member).await);
             })
         });
-        let door = self.members[&id].door.lock();
-        let sent = door.as_ref().is_some_and(|door| door.send(request).is_ok());
-        assert!(sent, "member {id} is up");
+        if let Some(door) = &*self.members[&id].door.lock() {
+            let _ = door.send(request);
+        }
         answered
     }
 
@@ -506,7 +540,50 @@ impl Simulation {
         result.ok_or_else(|| "no answer".to_owned())
     }
 
+    /// Goes on until so many more writes are acknowledged.
+    fn step_writes(&mut self, writes: u64) -> Result<(), String> {
+        let wanted = self.shared.acknowledged.load(Ordering::Relaxed) + writes;
+        self.step_until("the cluster takes writes", |this| {
+            this.shared.acknowledged.load(Ordering::Relaxed) >= wanted
+        })
+    }
+
+    /// Waits until the cluster takes writes, and returns its leader.
+    fn working_leader(&mut self) -> Result<u64, String> {
+        self.step_writes(SOME_WRITES)?;
+        let leaders = self.ask_all(&self.running(), |member| {
+            Box::pin(async move { member.replication.leader() })
+        })?;
+        leaders.into_iter().flatten().next().ok_or_else(|| "no member knows a leader".to_owned())
+    }
+
+    fn change_members(
+        &self,
+        id: u64,
+        change: MemberChange,
+    ) -> oneshot::Receiver<Result<(), String>> {
+        self.begin(id, move |member| {
+            Box::pin(async move {
+                member.change_members(change).await.map(drop).map_err(|error| error.to_string())
+            })
+        })
+    }
+
+    /// Plays the faults, heals them, and makes all checks. Returns a summary.
     fn run(&mut self) -> Result<String, String> {
+        let result = self.run_and_check();
+        if result.is_err() {
+            for id in self.running() {
+                let status = self.ask_all(&[id], |member| {
+                    Box::pin(async move { member.replication.consensus.status() })
+                });
+                println!("member {id}: {status:?}");
+            }
+        }
+        result
+    }
+
+    fn run_and_check(&mut self) -> Result<String, String> {
         while self.tick < FAULTS_END {
             self.step()?;
         }
@@ -517,12 +594,12 @@ impl Simulation {
             this.events.is_empty() && this.shared.changes.starts.lock().is_empty()
         })?;
         self.heal();
-        let before = self.shared.acknowledged.load(Ordering::Relaxed);
-        self.step_until("the healed cluster takes writes", |this| {
-            this.shared.acknowledged.load(Ordering::Relaxed) >= before + SOME_WRITES
-        })?;
+        self.step_writes(SOME_WRITES)?;
         self.step_until("the healed cluster grows", |this| {
             this.shared.changes.ended.load(Ordering::Relaxed)
+        })?;
+        self.step_until("the last change of permissions is made", |this| {
+            !this.shared.changing_permissions.load(Ordering::Relaxed)
         })?;
         self.check_steadiness()?;
         self.shared.stop.store(true, Ordering::Relaxed);
@@ -615,9 +692,11 @@ impl Simulation {
             Box::pin(async move {
                 let reader = member.keyspace.reader();
                 let hash = reader.hash_kv(0).expect("the present can be hashed");
-                (hash.hash, hash.revision, reader.hash().expect("an engine can be read"))
+                let all_tables = reader.hash().expect("an engine can be read");
+                (hash.hash, hash.revision, all_tables, member.keyspace.auth().revision())
             })
         })?;
+        replay::record(&hashes);
         if hashes.iter().any(|hash| *hash != hashes[0]) {
             return Err(format!("members differ: {hashes:?}"));
         }
@@ -685,9 +764,15 @@ impl Simulation {
         let events = events.remove(0);
         let operations = std::mem::take(&mut *self.shared.operations.lock());
         let watches = std::mem::take(&mut *self.shared.watches.lock());
+        let revocations = std::mem::take(&mut *self.shared.revocations.lock());
+        for (key, revision) in &revocations {
+            if let Some(late) = events.iter().find(|e| e.key == *key && e.revision > *revision) {
+                return Err(format!("{late:?} follows the revocation at revision {revision}"));
+            }
+        }
         let summary = format!(
             "{} operations, {} changes, {} watched in {} parts, {} faults, {} changes of members, \
-             {} leases ended, {} snapshots installed and {} of them passed on, {} upgrades, {} ms",
+             {} leases ended, {} snapshots installed and {} of them passed on, {} upgrades, {} revocations",
             operations.len(),
             events.len(),
             watches
@@ -696,13 +781,13 @@ impl Simulation {
                 .map(|response| response.changes.len())
                 .sum::<usize>(),
             watches.len(),
-            self.faults.len(),
+            self.faults,
             self.shared.changes.acknowledged.lock().len(),
             self.shared.lease_ends.ended(),
             self.snapshots.installed.load(Ordering::Relaxed),
             self.snapshots.passed_on.load(Ordering::Relaxed),
             self.upgrades,
-            self.tick,
+            revocations.len(),
         );
         let history = History { operations, events, watches };
         history.check_operations()?;
@@ -729,161 +814,240 @@ fn all_events(member: &Server) -> Vec<Change> {
     changes.collect()
 }
 
-/// The folder of the members' disks: in memory where the system has such a folder, because a sync of a real disk
-/// takes longer than the rest.
-fn disks() -> tempfile::TempDir {
-    tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap()
+/// Plays the scenario that `make simulate` has for a seed.
+fn any_scenario(seed: u64) -> Result<String, String> {
+    match seed % SCENARIOS {
+        0 => transfers_during_snapshots(seed),
+        _ => Simulation::new(seed, FAULTS).run(),
+    }
 }
 
-/// Returns the simulation after it passed all checks; its members still run.
-fn simulate(seed: u64, plan: Plan) -> Simulation {
-    let mut simulation = Simulation::new(seed, plan);
-    match simulation.run() {
-        Ok(summary) => {
-            println!("seed {seed}: {summary}");
-            simulation
-        }
-        Err(failure) => {
-            println!("SEED={seed} at {} ms: {failure}", simulation.tick);
-            println!("faults:\n{}", simulation.faults.join("\n"));
-            for id in simulation.running() {
-                let status = simulation.ask_all(&[id], |member| {
-                    Box::pin(async move { member.replication.consensus.status() })
-                });
-                println!("member {id}: {status:?}");
-            }
+/// Lets a follower fall behind the purged log, and moves the leadership while it receives its snapshot: to it, or to the third member.
+fn transfers_during_snapshots(seed: u64) -> Result<String, String> {
+    let mut simulation = Simulation::new(seed, NARROW_LINKS);
+    for round in 0..4 {
+        let leader = simulation.working_leader()?;
+        let (lagging, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+        simulation.members.get_mut(&lagging).unwrap().end(End::Killed);
+        simulation.step_writes(member::ENTRIES_UNTIL_PURGED)?;
+        simulation.snapshots.receivers.lock().clear();
+        simulation.happen(Event::Start { member: lagging });
+        simulation.step_until("a snapshot is sent", |this| {
+            this.snapshots.receivers.lock().contains(&lagging)
+        })?;
+        let delay = simulation.random.random_range(0..=300);
+        simulation.step_for(delay)?;
+        simulation.transfer_leadership(if round % 2 == 0 { lagging } else { third });
 
-            panic!("SEED={seed}: {failure}")
+        let began = simulation.tick;
+        simulation.step_for(TRANSFER_TIMEOUT.as_millis() as u64)?;
+        simulation.step_writes(SOME_WRITES)?;
+        let catch_up = |member: Arc<Server>| -> BoxFuture<'static, _> {
+            Box::pin(async move { member.replication.catch_up_with_leader().await })
+        };
+        let caught_up = simulation.ask_all(&[lagging], catch_up)?;
+        let took = simulation.tick - began;
+        if caught_up[0].is_err() || took > TRANSFER_RECOVERY_TICKS {
+            return Err(format!("{took} ms after a transfer, member {lagging} has {caught_up:?}"));
         }
     }
+    simulation.run()
+}
+
+/// Plays the seeds, and panics with the command that replays the first one that fails.
+fn check(seeds: impl IntoIterator<Item = u64, IntoIter: Send>, scenario: Scenario) {
+    let test = std::thread::current().name().unwrap_or_default().to_owned();
+    let replay =
+        |seed| format!("SEED={seed} cargo test --workspace --test cluster_simulation {test}");
+    check_with(seeds.into_iter(), scenario, replay);
+}
+
+fn check_with(
+    seeds: impl Iterator<Item = u64> + Send,
+    scenario: Scenario,
+    replay_command: impl Fn(u64) -> String,
+) {
+    let (mut passed, mut failed) = (0, None::<replay::Run>);
+    replay::run_all(seeds, scenario, |run| {
+        if env::var_os("RUST_LOG").is_some() && run.passed {
+            println!("{}", run.output);
+        }
+        println!("seed {}: {}", run.seed, run.verdict());
+        if run.passed {
+            passed += 1;
+        } else if failed.as_ref().is_none_or(|first| run.seed < first.seed) {
+            failed = Some(run);
+        }
+        failed.is_none()
+    });
+    if let Some(run) = failed {
+        panic!("{}\nSeed {} failed. Replay it: {}", run.output, run.seed, replay_command(run.seed));
+    }
+    assert!(passed > 0, "no seed was played");
+    println!("{passed} seeds passed");
+}
+
+/// The test behind `make simulate`, which documents `SEED`, `SEEDS` and `DURATION`.
+#[test]
+#[ignore = "run by `make simulate`"]
+fn explore() {
+    let variable = |name| env::var(name).ok().filter(|text| !text.is_empty());
+    let number = |name| {
+        Some(variable(name)?.parse::<u64>().unwrap_or_else(|_| panic!("{name} is not a number")))
+    };
+    let duration = variable("DURATION").map(|text| {
+        let nanoseconds =
+            metastore_proto::parse_duration(&text).ok().and_then(|n| n.try_into().ok());
+        Duration::from_nanos(nanoseconds.expect("DURATION is a time such as 90s or 30m"))
+    });
+    let (count, duration) = match (number("SEED"), number("SEEDS"), duration) {
+        (None, None, None) => (u64::MAX, EXPLORATION),
+        (Some(_), None, None) => (1, Duration::MAX),
+        (_, count, duration) => (count.unwrap_or(u64::MAX), duration.unwrap_or(Duration::MAX)),
+    };
+    let first = number("SEED").unwrap_or_else(|| rand::random::<u64>() >> 16);
+    let started = Instant::now();
+    let seeds = (first..first.saturating_add(count)).take_while(|_| started.elapsed() < duration);
+    let profile = if cfg!(debug_assertions) { " PROFILE=dev" } else { "" };
+    check_with(seeds, any_scenario, |seed| format!("make simulate SEED={seed}{profile}"));
 }
 
 #[test]
 fn a_cluster_with_faults_stays_linearizable_and_loses_nothing() {
-    if std::env::var_os("SEED").is_some() {
-        simulate(metastore_tests::seed(), FAULTS);
-        return;
-    }
-    let runs = AtomicU64::new(FRESH_RUNS * metastore_tests::effort());
-    let next = || {
-        let left = |runs: u64| runs.checked_sub(1);
-        runs.fetch_update(Ordering::Relaxed, Ordering::Relaxed, left)
-    };
-    std::thread::scope(|threads| {
-        for _ in 0..std::thread::available_parallelism().map_or(1, NonZero::get) {
-            threads.spawn(|| {
-                while next().is_ok() {
-                    simulate(rand::random(), FAULTS);
-                }
-            });
-        }
+    let first = metastore_tests::seed();
+    let seeds = (0..RUNS * metastore_tests::effort()).map(|run| first.wrapping_add(run));
+    check(seeds.chain(FAILED_SEEDS.iter().copied()), any_scenario);
+}
+
+/// The trace has every byte between members, every fault, applied entry, operation and watch response, each with its time.
+#[test]
+fn a_seed_replays_exactly() {
+    let scenario: Scenario = |seed| Simulation::new(seed, FAULTS).run();
+    let rocksdb = metastore_tests::seed() / ENGINES * ENGINES;
+    let hashes = [rocksdb, rocksdb + 3].map(|seed| {
+        let (first, second) = (replay::run(seed, scenario), replay::run(seed, scenario));
+        assert!(first.passed, "SEED={seed}: {}", first.output);
+        assert_eq!(first.verdict(), second.verdict(), "SEED={seed}");
+        first.verdict().split(' ').nth(1).map(str::to_owned)
     });
+    assert_ne!(hashes[0], hashes[1]);
+}
+
+#[test]
+fn a_leadership_transfer_during_a_snapshot_stalls_no_member() {
+    check([metastore_tests::seed()], transfers_during_snapshots);
 }
 
 /// Each new member gets a snapshot, because the log was purged. Then it leads, and sends one to the next member.
 #[test]
 fn a_cluster_whose_log_was_purged_grows_from_one_member_to_five() {
-    let seed = metastore_tests::seed();
-    let mut simulation = simulate(seed, GROWTH);
-    let leaders: Vec<u64> = (1..=GROWTH.last_additions).collect();
-    let sent = simulation.ask_all(&leaders, |member| {
-        Box::pin(async move {
-            let counters = member.replication.consensus.counters();
-            let next = counters.peers.get(&(member.replication.member_id + 1));
-            next.map_or(0, |next| next.snapshots_sent.buckets.iter().sum::<u64>())
-        })
+    check([metastore_tests::seed()], |seed| {
+        let mut simulation = Simulation::new(seed, GROWTH);
+        let summary = simulation.run()?;
+        let leaders: Vec<u64> = (1..=GROWTH.last_additions).collect();
+        let sent = simulation.ask_all(&leaders, |member| {
+            Box::pin(async move {
+                let counters = member.replication.consensus.counters();
+                let next = counters.peers.get(&(member.replication.member_id + 1));
+                next.map_or(0, |next| next.snapshots_sent.buckets.iter().sum::<u64>())
+            })
+        })?;
+        assert!(
+            sent.iter().all(|sent| *sent > 0),
+            "members {leaders:?} sent {sent:?} snapshots to the next one"
+        );
+        let passed_on = simulation.snapshots.passed_on.load(Ordering::Relaxed);
+        assert!(passed_on > 0, "every leader had built a snapshot of its own");
+        Ok(summary)
     });
-    let sent = sent.unwrap();
-    assert!(
-        sent.iter().all(|sent| *sent > 0),
-        "SEED={seed}: members {leaders:?} sent {sent:?} snapshots to the next one"
-    );
-    let passed_on = simulation.snapshots.passed_on.load(Ordering::Relaxed);
-    assert!(passed_on > 0, "SEED={seed}: every leader had built a snapshot of its own");
-}
-
-/// Waits until the cluster takes writes, and returns its leader.
-fn first_leader(simulation: &mut Simulation) -> u64 {
-    let takes_writes =
-        |this: &mut Simulation| this.shared.acknowledged.load(Ordering::Relaxed) >= SOME_WRITES;
-    simulation.step_until("the cluster takes writes", takes_writes).unwrap();
-    let leaders =
-        simulation.ask_all(&[1], |member| Box::pin(async move { member.replication.leader() }));
-    leaders.unwrap()[0].unwrap()
 }
 
 #[test]
 fn members_far_apart_with_slow_disks_elect_a_leader() {
-    simulate(metastore_tests::seed(), Plan { weather: Some(Weather::WORST), ..FAULTS });
-}
-
-/// With this seed, the leader most often removes itself while it receives nothing, and one of its two followers is removed next.
-#[test]
-fn a_leader_ends_that_has_missed_the_commit_of_its_own_removal() {
-    simulate(1573, FAULTS);
+    check([metastore_tests::seed()], |seed| {
+        Simulation::new(seed, Plan { weather: Some(Weather::WORST), ..FAULTS }).run()
+    });
 }
 
 /// A connection and a vote together take longer than a vote may.
 #[test]
 fn members_far_apart_elect_a_leader_over_new_connections() {
-    let seed = metastore_tests::seed();
-    let plan = Plan { first_members: 2, weather: Some(Weather::FARTHEST), ..SLOW_DISKS };
-    let mut simulation = Simulation::new(seed, plan);
-    first_leader(&mut simulation);
+    check([metastore_tests::seed()], |seed| {
+        let plan = Plan { first_members: 2, weather: Some(Weather::FARTHEST), ..SLOW_DISKS };
+        Ok(format!("member {} leads", Simulation::new(seed, plan).working_leader()?))
+    });
 }
 
 #[test]
 fn older_members_stop_at_a_new_command_and_go_on_after_their_upgrade() {
-    let seed = metastore_tests::seed();
-    let mut simulation = Simulation::new(seed, SLOW_DISKS);
-    let leader = first_leader(&mut simulation);
-    simulation.propose_new_command(leader);
-    let passed = simulation.run();
-    passed.unwrap_or_else(|failure| panic!("SEED={seed}: {failure}"));
-    assert_eq!(simulation.upgrades, 2, "SEED={seed}");
+    check([metastore_tests::seed()], |seed| {
+        let mut simulation = Simulation::new(seed, SLOW_DISKS);
+        let leader = simulation.working_leader()?;
+        simulation.propose_new_command(leader);
+        let summary = simulation.run()?;
+        assert_eq!(simulation.upgrades, 2);
+        Ok(summary)
+    });
 }
 
 /// The followers have the entry that adds the member, and the leader is lost before it can tell them that it is committed.
 #[test]
 fn a_new_leader_knows_a_member_that_the_one_before_has_added() {
-    let seed = metastore_tests::seed();
-    let mut simulation = Simulation::new(seed, SLOW_DISKS);
-    let leader = first_leader(&mut simulation);
-    let (other, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-    let id = SLOW_DISKS.first_members + 1;
-    let learner = MemberRecord {
-        id,
-        is_learner: true,
-        peer_urls: vec![peer_url(id)],
-        ..MemberRecord::default()
-    };
-    let change = |change| {
-        move |member: Arc<Server>| -> BoxFuture<'static, _> {
-            Box::pin(async move { member.change_members(change).await })
-        }
-    };
-    let added = simulation.begin(leader, change(MemberChange::Add(learner)));
-    let before_the_sync = Weather::SLOW_DISKS.sync_ticks / 2;
-    simulation.step_for(before_the_sync).unwrap();
-    simulation.network.cut(leader, other);
-    simulation.network.cut(leader, third);
-    simulation.until_answered(added).unwrap().unwrap();
-    simulation.network.cut(other, leader);
-    simulation.network.cut(third, leader);
-    let removed = simulation.begin(other, change(MemberChange::Remove(id)));
-    let removed = simulation.until_answered(removed).unwrap();
-    removed.unwrap_or_else(|error| panic!("SEED={seed}: {error}"));
+    check([metastore_tests::seed()], |seed| {
+        let mut simulation = Simulation::new(seed, SLOW_DISKS);
+        let leader = simulation.working_leader()?;
+        let (other, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+        let id = SLOW_DISKS.first_members + 1;
+        let added = simulation.change_members(leader, MemberChange::Add(learner(id)));
+        let before_the_sync = Weather::SLOW_DISKS.sync_ticks / 2;
+        simulation.step_for(before_the_sync)?;
+        simulation.network.cut(leader, other);
+        simulation.network.cut(leader, third);
+        simulation.until_answered(added)??;
+        simulation.network.cut(other, leader);
+        simulation.network.cut(third, leader);
+        let removed = simulation.change_members(other, MemberChange::Remove(id));
+        simulation.until_answered(removed)??;
+        Ok(format!("member {other} has removed member {id}"))
+    });
 }
 
-/// Proves that the simulation finds faults: this log loses records that were not synced.
+/// The leader removes itself while it receives nothing, and one of its two followers is removed next.
+#[test]
+fn a_leader_exits_that_has_missed_the_commit_of_its_own_removal() {
+    check([metastore_tests::seed()], |seed| {
+        let mut simulation = Simulation::new(seed, SLOW_DISKS);
+        let leader = simulation.working_leader()?;
+        let (other, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+        simulation.shared.changes.removals.lock().extend([leader, third]);
+        drop(simulation.change_members(leader, MemberChange::Remove(leader)));
+        simulation.step_for(Weather::SLOW_DISKS.sync_ticks / 2)?;
+        simulation.network.cut(other, leader);
+        simulation.network.cut(third, leader);
+        simulation.step_for(SETTLING_TICKS)?;
+        let removed = simulation.change_members(other, MemberChange::Remove(third));
+        simulation.until_answered(removed)??;
+        simulation.step_until("the follower exits", |this| this.members[&third].gone)?;
+        simulation.heal();
+        simulation.step_until("the former leader exits", |this| this.members[&leader].gone)?;
+        Ok(format!("members {leader} and {third} have exited"))
+    });
+}
+
+fn learner(id: u64) -> MemberRecord {
+    MemberRecord { id, is_learner: true, peer_urls: vec![peer_url(id)], ..MemberRecord::default() }
+}
+
+/// Shows in every run that the simulation can fail: this log loses records that were not synced. `make planted-bugs` tries more.
 #[test]
 fn the_simulation_finds_a_log_that_does_not_sync() {
-    let found = (0..FORGETFUL_RUNS_MAX).any(|_| {
-        let seed = rand::random();
-        let plan = Plan { is_forgetful: true, ..FAULTS };
-        let failure = Simulation::new(seed, plan).run().err();
-        println!("seed {seed}: {}", failure.as_deref().unwrap_or("nothing was found"));
-        failure.is_some()
+    let first = metastore_tests::seed();
+    let found = (0..FORGETFUL_RUNS_MAX).any(|run| {
+        let run = replay::run(first.wrapping_add(run), |seed| {
+            Simulation::new(seed, Plan { is_forgetful: true, ..FAULTS }).run()
+        });
+        println!("seed {}: {}", run.seed, run.verdict());
+        !run.passed
     });
-    assert!(found, "{FORGETFUL_RUNS_MAX} runs found nothing");
+    assert!(found, "SEED={first}: {FORGETFUL_RUNS_MAX} runs found nothing");
 }

@@ -5,13 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use metastore_keyspace::auth::Credentials;
 use metastore_proto::etcdserverpb::{LeaseGrantRequest, LeaseTimeToLiveRequest};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use crate::clients::{Shared, ask};
+use crate::clients::{Shared, ask, root};
 
 /// In seconds.
 const TTL_MAX: i64 = 3;
@@ -109,7 +108,7 @@ async fn grant(shared: &Shared, random: &mut StdRng, id: i64) -> bool {
     let asked = shared.lease_ends.now();
     let door = shared.some_door(random);
     let answer = ask(&door, move |member| {
-        Box::pin(async move { member.keyspace.propose(request, &Credentials::None).await })
+        Box::pin(async move { member.keyspace.propose(request, &root()).await })
     });
     let granted = matches!(answer.await, Some(Ok(_)));
     if granted {
@@ -125,7 +124,7 @@ async fn renew(shared: &Shared, random: &mut StdRng, id: i64) -> bool {
     let answer = ask(&door, move |member| {
         Box::pin(async move {
             let keyspace = &member.keyspace;
-            keyspace.renew_lease(id, &Credentials::None).await
+            keyspace.renew_lease(id, &root()).await
         })
     });
     match answer.await {

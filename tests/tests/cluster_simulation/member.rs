@@ -15,6 +15,7 @@ use metastore_member::peers::Peers;
 use metastore_member::peers::service::{PeerEvent, PeerService};
 use metastore_member::{Member as Server, tasks};
 use metastore_options::{Config, Parsed};
+use metastore_proto::peer::Vote;
 use metastore_raft_log::simulation::SimulatedDisk;
 use metastore_raft_log::{LogIdentity, LogOptions, RaftLog};
 use metastore_server::assemble;
@@ -22,12 +23,14 @@ use metastore_store::EngineError;
 use metastore_tokens::TokenProvider;
 use metastore_watch::Hub;
 use parking_lot::Mutex;
+use prost::Message;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::runtime::Runtime;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
+use crate::invariants::Invariants;
 use crate::leases::LeaseEnds;
 use crate::network::Network;
 use crate::observer::{Observer, SnapshotCounts};
@@ -44,6 +47,8 @@ const SNAPSHOT_ENTRIES: std::ops::RangeInclusive<u64> = 40..=400;
 /// Many, so that a member that joined and leads has no snapshot but the one that it got.
 const SNAPSHOT_ENTRIES_OF_JOINED: u64 = 1_000;
 const CATCHUP_ENTRIES: u64 = 20;
+/// Entries after which a leader among the first members has purged the log of a follower that is down.
+pub(crate) const ENTRIES_UNTIL_PURGED: u64 = *SNAPSHOT_ENTRIES.end() + 3 * CATCHUP_ENTRIES;
 const SEGMENT_BYTES: u64 = 32 * 1024;
 /// Longest wait of a request for a healthy disk, in milliseconds.
 const DISK_DELAY_MAX: u64 = 3;
@@ -62,6 +67,7 @@ impl Clock {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_time()
             .start_paused(true)
+            .on_thread_start(|| panic!("work on the blocking pool cannot be replayed"))
             .build()
             .unwrap();
         let start = runtime.block_on(async { Instant::now() });
@@ -103,6 +109,7 @@ pub(crate) struct Surroundings {
     pub(crate) failures: Arc<Mutex<Vec<String>>>,
     pub(crate) lease_ends: Arc<LeaseEnds>,
     pub(crate) snapshots: Arc<SnapshotCounts>,
+    pub(crate) invariants: Arc<Invariants>,
     /// The engine of all members.
     pub(crate) engine: &'static str,
     /// Whether logs acknowledge without a sync: a fault that the simulation must find.
@@ -196,6 +203,7 @@ impl Member {
         if let Some(clock) = &self.clock
             && tick >= self.paused_until
         {
+            let _member = tracing::error_span!("member", id = self.id).entered();
             clock.run_until(tick);
         }
     }
@@ -321,7 +329,8 @@ impl Process {
         if forms_cluster {
             form(&log, &identity).map_err(|error| error.to_string())?;
         }
-        tokio::spawn(turn_disk(log.clone(), self.disk_delay, self.seed));
+        let invariants = surroundings.invariants.clone();
+        tokio::spawn(turn_disk(id, log.clone(), self.disk_delay, invariants.clone(), self.seed));
 
         let tokens = TokenProvider::from_options(&config.auth_token, config.auth_token_ttl)
             .map_err(|error| error.to_string())?;
@@ -341,12 +350,7 @@ impl Process {
         let consensus = Consensus::start_here(
             options,
             log,
-            Arc::new(Observer::new(
-                state_machine.clone(),
-                surroundings.lease_ends,
-                surroundings.snapshots,
-                self.version,
-            )),
+            Arc::new(Observer::new(id, state_machine.clone(), surroundings.clone(), self.version)),
             Arc::new(Peers::new(state_machine.directory.clone(), identity.seeds.clone())),
             network.connector(id),
             vec![network.listen(id)],
@@ -357,6 +361,7 @@ impl Process {
         let (_stop, stopping) = watch::channel(false);
         let member = assemble::member(&config, &identity, state_machine, consensus, stopping);
         peer_service.serve(&member);
+        tokio::spawn(report_leadership(member.clone(), invariants));
         let consensus = &member.replication.consensus;
         if forms_cluster {
             consensus.campaign().await;
@@ -398,13 +403,33 @@ fn form(log: &RaftLog, identity: &Identity) -> io::Result<()> {
 }
 
 /// Gives the disk a speed of its own.
-async fn turn_disk(log: RaftLog, delay: Arc<AtomicU64>, seed: u64) {
+async fn turn_disk(
+    member: u64,
+    log: RaftLog,
+    delay: Arc<AtomicU64>,
+    invariants: Arc<Invariants>,
+    seed: u64,
+) {
     let mut random = StdRng::seed_from_u64(seed);
     loop {
         let wait = random.random_range(1..=DISK_DELAY_MAX) + delay.load(Ordering::Relaxed);
         // Virtual time that the disk takes.
         tokio::time::sleep(Duration::from_millis(wait)).await;
-        log.step();
+        if log.step()
+            && let Some(vote) = log.state().vote
+        {
+            invariants.vote_written(member, Vote::decode(vote).unwrap().term);
+        }
+    }
+}
+
+async fn report_leadership(member: Arc<Server>, invariants: Arc<Invariants>) {
+    let mut statuses = member.replication.watch_status();
+    while statuses.changed().await.is_ok() {
+        let status = statuses.borrow_and_update();
+        if status.is_leader {
+            invariants.leads(member.replication.member_id, status.term, &status.voters);
+        }
     }
 }
 

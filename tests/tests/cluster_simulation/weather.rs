@@ -34,6 +34,9 @@ impl Weather {
     /// One machine room, where a sync takes a third of an election timeout.
     pub(crate) const SLOW_DISKS: Self = Self { sync_ticks: 100, ..Self::CALM };
 
+    /// One machine room, where a snapshot takes about an election timeout.
+    pub(crate) const NARROW_LINKS: Self = Self { bytes_per_tick: 300.0, ..Self::CALM };
+
     /// Round trips of 400 ms and syncs of 500 ms outside.
     pub(crate) const WORST: Self = Self { distance: 60, sync_ticks: 150, ..Self::CALM };
 

@@ -1,0 +1,62 @@
+//! Raft's safety properties across members, checked at the moment at which they could break.
+//!
+//! Clients notice a violation only if further faults hit within milliseconds. These checks do not need that luck.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use metastore_consensus::state_machine::{CommittedEntry, EntryPayload};
+use parking_lot::Mutex;
+
+use crate::replay;
+
+/// The facts that all members of a simulation have reported.
+#[derive(Default)]
+pub(crate) struct Invariants {
+    /// By member: the highest term of a vote that its disk has had time to write.
+    written_terms: Mutex<BTreeMap<u64, u64>>,
+    /// By term.
+    leaders: Mutex<BTreeMap<u64, u64>>,
+    /// Term and command, by index.
+    applied: Mutex<BTreeMap<u64, (u64, Bytes)>>,
+}
+
+impl Invariants {
+    pub(crate) fn vote_written(&self, member: u64, term: u64) {
+        let mut terms = self.written_terms.lock();
+        let highest = terms.entry(member).or_default();
+        *highest = term.max(*highest);
+    }
+
+    /// Election safety: a term has one leader, and a quorum will remember that term after a power failure.
+    pub(crate) fn leads(&self, member: u64, term: u64, voters: &BTreeSet<u64>) {
+        if let Some(first) = self.leaders.lock().insert(term, member) {
+            assert_eq!(first, member, "term {term} has two leaders");
+            return;
+        }
+        replay::record(("leader", member, term));
+        let terms = self.written_terms.lock();
+        let durable = voters.iter().filter(|voter| terms.get(voter) >= Some(&term)).count();
+        assert!(
+            2 * durable > voters.len(),
+            "member {member} leads term {term}, but only {durable} of {voters:?} have written a vote in it"
+        );
+    }
+
+    /// State machine safety: all members apply the same entry at an index, also after a restart.
+    pub(crate) fn applies(&self, member: u64, entry: &CommittedEntry) {
+        let (term, index) = (entry.position.term, entry.position.index);
+        replay::record(("apply", member, term, index));
+        let command = match &entry.payload {
+            EntryPayload::Blank => Bytes::new(),
+            EntryPayload::Command(command) | EntryPayload::Membership(command) => command.clone(),
+        };
+        let mut applied = self.applied.lock();
+        let first = applied.entry(index).or_insert_with(|| (term, command.clone()));
+        assert!(
+            *first == (term, command),
+            "member {member} applies entry {index} of term {term}, but another one of term {} was applied there",
+            first.0
+        );
+    }
+}

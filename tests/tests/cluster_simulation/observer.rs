@@ -1,0 +1,170 @@
+//! The state machine between consensus and the member's own: it passes everything on, and notes what the
+//! checks need to know.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use metastore_consensus::state_machine::{
+    AppliedState, CommittedEntry, SnapshotFiles, StateMachine, StateMachineError,
+};
+use metastore_member::StateMachine as MemberStateMachine;
+use parking_lot::Mutex;
+
+use crate::member::Surroundings;
+use crate::version::Version;
+
+/// The only file of a snapshot that travels by reference, and its size: about that of a real one.
+const REFERENCE_FILE: &str = "reference";
+const REFERENCE_BYTES: usize = 60_000;
+
+/// Counts of snapshots over all members of a simulation.
+#[derive(Default)]
+pub(crate) struct SnapshotCounts {
+    pub(crate) installed: AtomicU64,
+    /// Snapshots asked for by a leader whose own newest one was installed, not built.
+    pub(crate) passed_on: AtomicU64,
+    /// Members that have begun to receive one since the simulation last took this list.
+    pub(crate) receivers: Mutex<Vec<u64>>,
+    references: AtomicU64,
+}
+
+/// The state machine of one process.
+pub(crate) struct Observer {
+    member: u64,
+    inner: Arc<MemberStateMachine>,
+    /// Leases that this member has.
+    leases: Mutex<BTreeSet<i64>>,
+    surroundings: Surroundings,
+    version: Arc<Version>,
+    /// Where the newest snapshot came from.
+    was_installed: Mutex<bool>,
+}
+
+impl Observer {
+    pub(crate) fn new(
+        member: u64,
+        inner: Arc<MemberStateMachine>,
+        surroundings: Surroundings,
+        version: Arc<Version>,
+    ) -> Self {
+        let observer = Self {
+            member,
+            inner,
+            leases: Mutex::default(),
+            surroundings,
+            version,
+            was_installed: Mutex::default(),
+        };
+        observer.note_leases();
+        observer
+    }
+
+    fn note_leases(&self) {
+        let leases = self.inner.keyspace().reader().leases();
+        let leases = leases.expect("the store has leases that can be read");
+        let leases: BTreeSet<i64> = leases.into_iter().map(|lease| lease.id).collect();
+        let before = std::mem::replace(&mut *self.leases.lock(), leases.clone());
+        for ended in before.difference(&leases) {
+            self.surroundings.lease_ends.note(*ended);
+        }
+    }
+
+    /// Returns the snapshot that is to be sent.
+    ///
+    /// RocksDB's files have timestamps, and background compactions change their number. Sending them would make the network's
+    /// timing impossible to replay, so they travel by reference. Snapshots of the memory engine are sent as they are.
+    fn for_sending(&self, snapshot: SnapshotFiles) -> io::Result<SnapshotFiles> {
+        if self.surroundings.engine == "memory" {
+            return Ok(snapshot);
+        }
+        let number = self.surroundings.snapshots.references.fetch_add(1, Ordering::Relaxed);
+        let (files, reference) =
+            (referenced_files(number), referenced_files(number).with_extension("reference"));
+        fs::create_dir(&files)?;
+        for file in fs::read_dir(&snapshot.directory)? {
+            let name = file?.file_name();
+            fs::hard_link(snapshot.directory.join(&name), files.join(&name))?;
+        }
+        fs::create_dir(&reference)?;
+        fs::write(reference.join(REFERENCE_FILE), format!("{number:REFERENCE_BYTES$}"))?;
+        Ok(SnapshotFiles { directory: reference.into(), ..snapshot })
+    }
+}
+
+fn referenced_files(number: u64) -> PathBuf {
+    std::env::temp_dir().join(format!("snapshot-{number}"))
+}
+
+/// Replaces a received reference by its files, synced as the receiver would have.
+fn resolve_reference(directory: &Path) -> io::Result<()> {
+    let reference = directory.join(REFERENCE_FILE);
+    if !reference.exists() {
+        return Ok(());
+    }
+    let number = fs::read_to_string(&reference)?.trim().parse().map_err(io::Error::other)?;
+    fs::remove_file(reference)?;
+    for file in fs::read_dir(referenced_files(number))? {
+        let file = file?;
+        let copy = directory.join(file.file_name());
+        fs::copy(file.path(), &copy)?;
+        File::open(copy)?.sync_all()?;
+    }
+    File::open(directory)?.sync_all()
+}
+
+impl StateMachine for Observer {
+    fn applied(&self) -> AppliedState {
+        self.inner.applied()
+    }
+
+    fn apply(
+        &self,
+        mut entries: Vec<CommittedEntry>,
+        memberships: Vec<Bytes>,
+    ) -> Result<(), StateMachineError> {
+        for entry in &entries {
+            self.surroundings.invariants.applies(self.member, entry);
+        }
+        let are_known = self.version.read(&mut entries);
+        self.inner.apply(entries, memberships)?;
+        assert!(are_known, "an older member has skipped a new field");
+        self.note_leases();
+        Ok(())
+    }
+
+    fn build_snapshot(&self) -> Result<SnapshotFiles, StateMachineError> {
+        let built = self.inner.build_snapshot()?;
+        *self.was_installed.lock() = false;
+        Ok(self.for_sending(built).unwrap())
+    }
+
+    fn current_snapshot(&self) -> Option<SnapshotFiles> {
+        if *self.was_installed.lock() {
+            self.surroundings.snapshots.passed_on.fetch_add(1, Ordering::Relaxed);
+        }
+        self.inner.current_snapshot().map(|snapshot| self.for_sending(snapshot).unwrap())
+    }
+
+    fn incoming_directory(&self) -> Result<PathBuf, StateMachineError> {
+        self.surroundings.snapshots.receivers.lock().push(self.member);
+        self.inner.incoming_directory()
+    }
+
+    fn install_snapshot(
+        &self,
+        directory: &Path,
+        applied: AppliedState,
+    ) -> Result<(), StateMachineError> {
+        resolve_reference(directory).unwrap();
+        self.inner.install_snapshot(directory, applied)?;
+        *self.was_installed.lock() = true;
+        self.surroundings.snapshots.installed.fetch_add(1, Ordering::Relaxed);
+        self.note_leases();
+        Ok(())
+    }
+}

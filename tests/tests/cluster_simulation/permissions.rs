@@ -1,0 +1,165 @@
+//! Grants and revokes permissions during faults, while a guest uses them through any member.
+//!
+//! Each round has a key of its own, so a change whose outcome is unknown cannot affect a later round.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use metastore_keyspace::auth::Credentials;
+use metastore_proto::RequestError;
+use metastore_proto::authpb::{Permission, UserAddOptions, permission};
+use metastore_proto::error_text::EtcdError;
+use metastore_proto::etcdserverpb as pb;
+use metastore_proto::internal::UserAddCommand;
+use metastore_proto::internal::command::Request;
+use metastore_tests::history::Action;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+
+use crate::clients::{Shared, ask, read, root};
+
+/// The name of a user and of its role.
+const GUEST: &str = "guest";
+/// The guest's number in the history.
+const GUEST_CLIENT: u32 = 100;
+/// Requests of the guest that are in flight together.
+const PROBES: usize = 3;
+const RETRY_DELAY: Duration = Duration::from_millis(25);
+
+/// The state of the guest's permission during a whole request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Access {
+    NotYetGranted,
+    Granted,
+    BeingRevoked,
+    Revoked,
+}
+
+struct Permissions {
+    shared: Arc<Shared>,
+    random: parking_lot::Mutex<StdRng>,
+}
+
+/// Enables authentication, and changes permissions until the faults end.
+pub(crate) async fn change_permissions(shared: Arc<Shared>, seed: u64) {
+    let this = Permissions { shared, random: StdRng::seed_from_u64(seed.rotate_left(17)).into() };
+    for name in ["root", GUEST].map(str::to_owned) {
+        let options = Some(UserAddOptions { no_password: true });
+        let user = UserAddCommand { name: name.clone(), options, ..Default::default() };
+        this.retry(Request::AuthUserAdd(user), EtcdError::UserAlreadyExist).await;
+        let role = pb::AuthRoleAddRequest { name: name.clone() };
+        this.retry(Request::AuthRoleAdd(role), EtcdError::RoleAlreadyExist).await;
+        let grant = pb::AuthUserGrantRoleRequest { user: name.clone(), role: name };
+        while this
+            .change(Request::AuthUserGrantRole(grant.clone()))
+            .await
+            .is_none_or(|r| r.is_err())
+        {}
+    }
+    while this.change(Request::AuthEnable(Default::default())).await.is_none_or(|r| r.is_err()) {}
+    let mut round = 0;
+    while !this.shared.changes.stop.load(Ordering::Relaxed) {
+        round += 1;
+        this.round(&format!("guarded{round}")).await;
+    }
+    this.shared.changing_permissions.store(false, Ordering::Relaxed);
+}
+
+impl Permissions {
+    async fn round(&self, key: &str) {
+        self.probe(key, Access::NotYetGranted).await;
+        let perm = Permission {
+            perm_type: permission::Type::Readwrite.into(),
+            key: key.to_owned().into(),
+            ..Default::default()
+        };
+        let grant = pb::AuthRoleGrantPermissionRequest { name: GUEST.into(), perm: Some(perm) };
+        // Not retried: the first attempt could be applied after the revocation.
+        let Some(Ok(_)) = self.change(Request::AuthRoleGrantPermission(grant)).await else {
+            return;
+        };
+        self.probe(key, Access::Granted).await;
+        let revoke = Request::AuthRoleRevokePermission(pb::AuthRoleRevokePermissionRequest {
+            role: GUEST.into(),
+            key: key.to_owned().into(),
+            ..Default::default()
+        });
+        let (revision, ()) = tokio::join!(
+            self.retry(revoke, EtcdError::PermissionNotGranted),
+            self.probe(key, Access::BeingRevoked)
+        );
+        self.shared.revocations.lock().push((key.to_owned(), revision.unwrap_or(i64::MAX)));
+        self.probe(key, Access::Revoked).await;
+    }
+
+    /// Sends a change as root. Returns the store's revision at the change, or `None` without a response.
+    async fn change(&self, request: Request) -> Option<Result<i64, RequestError>> {
+        // Virtual time between two changes.
+        tokio::time::sleep(RETRY_DELAY).await;
+        let door = self.shared.some_door(&mut self.random.lock());
+        let response = ask(&door, move |member| {
+            Box::pin(async move { member.keyspace.propose_auth(request, &root()).await })
+        });
+        Some(response.await?.map(|applied| applied.revision))
+    }
+
+    /// Retries a change until it succeeds, or `already_done` shows that an earlier attempt has. Returns its revision if known.
+    async fn retry(&self, request: Request, already_done: EtcdError) -> Option<i64> {
+        let mut is_first = true;
+        loop {
+            match self.change(request.clone()).await {
+                Some(Ok(revision)) => return Some(revision),
+                Some(Err(RequestError::Etcd(error))) if error == already_done => {
+                    assert!(!is_first, "{request:?} was sent once, and refused: {error}");
+                    return None;
+                }
+                Some(Err(_)) | None => is_first = false,
+            }
+        }
+    }
+
+    async fn probe(&self, key: &str, access: Access) {
+        futures::future::join_all((0..PROBES).map(|_| self.use_key(key, access))).await;
+    }
+
+    /// Reads or writes the key as the guest. A write that must not happen stays out of the history, which then rejects its event.
+    async fn use_key(&self, key: &str, access: Access) {
+        let guest = Credentials::CommonName(GUEST.into());
+        let door = self.shared.some_door(&mut self.random.lock());
+        let call = self.shared.stamp();
+        let is_read = self.random.lock().random_bool(0.5);
+        let (response, if_unknown) = if is_read {
+            (read(&door, key, guest).await, None)
+        } else {
+            let (value, bytes) = self.shared.next_value();
+            let put =
+                pb::PutRequest { key: key.to_owned().into(), value: bytes, ..Default::default() };
+            let response = ask(&door, move |member| {
+                Box::pin(async move {
+                    let header = member.keyspace.propose(put, &guest).await?.header;
+                    Ok(Action::Put { value, revision: header.map(|header| header.revision) })
+                })
+            });
+            (response.await, Some(Action::Put { value, revision: None }))
+        };
+        let action = match response {
+            Some(Ok(action)) => {
+                let is_allowed = matches!(access, Access::Granted | Access::BeingRevoked);
+                assert!(is_allowed, "the guest has used {key}, which was {access:?}: {action:?}");
+                Some(action)
+            }
+            Some(Err(RequestError::Etcd(EtcdError::PermissionDenied))) => {
+                assert!(access != Access::Granted, "the guest was denied {key}, which was granted");
+                None
+            }
+            Some(Err(RequestError::Etcd(EtcdError::AuthOldRevision | EtcdError::UserEmpty))) => {
+                None
+            }
+            Some(Err(_)) | None => if_unknown.filter(|_| access != Access::Revoked),
+        };
+        if let Some(action) = action {
+            self.shared.record(GUEST_CLIENT, call, key, action);
+        }
+    }
+}
