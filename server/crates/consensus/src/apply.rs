@@ -68,6 +68,19 @@ impl FatalReporter {
         }
     }
 
+    /// Spawns a task that the member cannot do without. tokio would go on after its panic.
+    pub(crate) fn spawn(
+        self: &Arc<Self>,
+        name: &'static str,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) {
+        let fatal = self.clone();
+        tokio::spawn(async move {
+            let _reporter = PanicReporter(fatal, name);
+            task.await;
+        });
+    }
+
     /// From here on an end of the core is what was asked for.
     pub(crate) fn disarm(&self) {
         self.reported.store(true, Ordering::Release);
@@ -257,7 +270,7 @@ impl Applier {
         if let Some(failure) = self.failure.get() {
             return Err(StateMachineError(failure.clone()));
         }
-        let _reporter = PanicReporter(self.fatal.clone());
+        let _reporter = PanicReporter(self.fatal.clone(), "the state machine");
         let result = match job {
             Job::Apply { entries, memberships } => {
                 let _batch = Batch::begin();
@@ -286,13 +299,13 @@ impl Applier {
     }
 }
 
-/// Reports a panic while applying: going on without it would be a silent divergence.
-struct PanicReporter(Arc<FatalReporter>);
+/// Stops the member if the named part panics while this is in scope.
+struct PanicReporter(Arc<FatalReporter>, &'static str);
 
 impl Drop for PanicReporter {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            self.0.report("the state machine panicked".into());
+            self.0.report(format!("{} panicked", self.1));
         }
     }
 }
@@ -501,6 +514,8 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
     where
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
+        // This task also reads the log. openraft would notice its end only with the next commit.
+        let _reporter = PanicReporter(self.applier.fatal.clone(), "the task that applies entries");
         let mut in_flight = VecDeque::new();
         let mut chunk = Chunk::default();
         while let Some(item) = entries.next().await {

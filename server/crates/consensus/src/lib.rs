@@ -27,6 +27,7 @@ mod counters;
 mod entry_log;
 mod error;
 mod force;
+mod invariants;
 mod leadership;
 mod log_adapter;
 mod node;

@@ -17,6 +17,7 @@ use crate::apply::{AppliedClock, FatalReporter, RaftNode, StateMachineAdapter};
 use crate::counters::Counters;
 use crate::entry_log::EntryLog;
 use crate::error::StartError;
+use crate::invariants::Invariants;
 use crate::leadership::{Contact, Leadership, Role, lease};
 use crate::log_adapter::LogAdapter;
 use crate::options::ConsensusOptions;
@@ -189,6 +190,11 @@ impl Node {
         let counters = Arc::new(Counters::default());
         let applied = Arc::new(AppliedClock::default());
         let fatal = Arc::new(FatalReporter::new(handler.clone()));
+        let invariants = Invariants::new(log, state_machine, fatal.clone())
+            .map(Arc::new)
+            .map_err(|error| StartError::Storage(error.to_string()))?;
+        let log: Arc<dyn EntryLog> = invariants.clone();
+        let state_machine: Arc<dyn StateMachine> = invariants.clone();
         let dialer = Arc::new(Dialer {
             identity: Identity { cluster_id: options.cluster_id, member_id: options.member_id },
             directory,
@@ -247,7 +253,7 @@ impl Node {
             counters: counters.clone(),
             timeout: options.election_timeout,
         };
-        tokio::spawn(read_index_round::run(Arc::new(context), waiters));
+        fatal.spawn("the read index task", read_index_round::run(Arc::new(context), waiters));
         let server = Arc::new(PeerServer {
             leader_loss: LeaderLoss {
                 member: options.member_id,
@@ -260,6 +266,7 @@ impl Node {
                 peers: peers.clone(),
             },
             dialer,
+            invariants,
             raft: raft.clone(),
             contact: contact.clone(),
             control: Arc::new(ControlService {
@@ -278,17 +285,21 @@ impl Node {
             },
         });
         for listener in listeners {
-            tokio::spawn(server.clone().accept(listener));
+            fatal.spawn("the peer listener", server.clone().accept(listener));
         }
-        tokio::spawn(replace_silent_leader(
-            options.election_timeout,
-            options.pre_vote,
-            raft.clone(),
-            leadership.clone(),
-            contact.clone(),
-        ));
+        fatal.spawn(
+            "the election timer",
+            replace_silent_leader(
+                options.election_timeout,
+                options.pre_vote,
+                raft.clone(),
+                leadership.clone(),
+                contact.clone(),
+            ),
+        );
         let (sender, status) = watch::channel(leadership.status());
-        tokio::spawn(
+        fatal.spawn(
+            "the heartbeat timer",
             PeriodicWork {
                 options,
                 raft: raft.clone(),

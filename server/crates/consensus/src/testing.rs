@@ -10,6 +10,7 @@ use crate::peers::PeerHandler;
 use crate::state_machine::StateMachine;
 
 pub use crate::apply::StateMachineAdapter;
+pub use crate::invariants::Invariants;
 pub use crate::log_adapter::LogAdapter;
 pub use crate::raft_types::{
     Command, Payload, StoredMembership, TypeConfig, decode_membership, encode_membership, log_id,
@@ -37,4 +38,16 @@ pub fn adapters(
         Arc::default(),
     )?;
     Ok((LogAdapter::new(log, Arc::default()), adapter))
+}
+
+/// A log and a state machine whose writes are checked. `handler` is told of a violation.
+///
+/// # Errors
+/// When the stored vote cannot be decoded.
+pub fn invariants(
+    log: Arc<dyn EntryLog>,
+    state_machine: Arc<dyn StateMachine>,
+    handler: Arc<dyn PeerHandler>,
+) -> io::Result<Invariants> {
+    Invariants::new(log, state_machine, Arc::new(FatalReporter::new(handler)))
 }

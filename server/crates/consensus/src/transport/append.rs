@@ -23,10 +23,11 @@ use super::dialer::{Connection, DialError};
 use super::frame::{FrameWriter, next_reporting};
 use super::peers::Link;
 use crate::apply::RaftNode;
+use crate::invariants::Invariants;
 use crate::leadership::Contact;
 use crate::raft_types::{
-    Entry, Payload, TypeConfig, log_id, log_id_from_message, log_id_to_message, vote_from_message,
-    vote_to_message,
+    Entry, Payload, TypeConfig, log_id, log_id_from_message, log_id_to_message, position,
+    vote_from_message, vote_to_message,
 };
 
 /// Requests sent ahead of their responses. openraft's receiver takes 64; more would wait there.
@@ -338,7 +339,12 @@ fn answer_to_message(session: u64, answer: Answer) -> peer::AppendAnswer {
 }
 
 /// The receiving side: hands requests to the core until the connection ends.
-pub(crate) async fn serve_appends(connection: Connection, raft: RaftNode, contact: Arc<Contact>) {
+pub(crate) async fn serve_appends(
+    connection: Connection,
+    raft: RaftNode,
+    contact: Arc<Contact>,
+    invariants: &Invariants,
+) {
     let Connection { mut reader, writer } = connection;
     // A leader that does not read its responses is not read either.
     let (answers, receiver) = mpsc::channel(REQUESTS_IN_FLIGHT_MAX);
@@ -365,6 +371,9 @@ pub(crate) async fn serve_appends(connection: Connection, raft: RaftNode, contac
                 return;
             }
         };
+        let entries = request.entries.iter().map(|entry| entry.log_id);
+        let known = request.prev_log_id.into_iter().chain(entries).map(position);
+        invariants.check_leader(request.vote.leader_id.term, known);
         let requests = match &session {
             Some((current, requests)) if *current == number => requests.clone(),
             _ => {

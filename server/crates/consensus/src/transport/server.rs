@@ -19,6 +19,7 @@ use super::rpc::{CallHandler, serve_calls};
 use super::snapshot::SnapshotService;
 use super::{Listener, Negotiation};
 use crate::apply::RaftNode;
+use crate::invariants::Invariants;
 use crate::leadership::Contact;
 use crate::peers::BoxedStream;
 
@@ -32,6 +33,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Serves other members.
 pub(crate) struct PeerServer {
     pub(crate) dialer: Arc<Dialer>,
+    pub(crate) invariants: Arc<Invariants>,
     pub(crate) raft: RaftNode,
     pub(crate) contact: Arc<Contact>,
     pub(crate) control: Arc<ControlService>,
@@ -144,7 +146,8 @@ impl PeerServer {
         match channel {
             peer::Channel::Append => {
                 self.leader_loss.connection_began(sender);
-                serve_appends(connection, self.raft.clone(), self.contact.clone()).await;
+                let (raft, contact) = (self.raft.clone(), self.contact.clone());
+                serve_appends(connection, raft, contact, &self.invariants).await;
                 self.leader_loss.connection_ended(sender).await;
             }
             peer::Channel::Snapshot => self.snapshots.serve(sender, connection).await,

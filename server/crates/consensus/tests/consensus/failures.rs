@@ -237,10 +237,23 @@ struct FailingLog {
     failed: Arc<AtomicBool>,
     /// Reads of files wait for this lock. Each holds a reference meanwhile.
     files: Arc<tokio::sync::Mutex<()>>,
+    /// The method that panics.
+    panics_in: Arc<parking_lot::Mutex<&'static str>>,
+}
+
+impl FailingLog {
+    fn enter(&self, method: &str) {
+        assert_ne!(*self.panics_in.lock(), method, "told to panic");
+    }
 }
 
 impl EntryLog for FailingLog {
+    fn write_hints(&self) {
+        self.enter("write_hints");
+    }
+
     fn append(&self, entries: Vec<LogEntry>, done: Completion) {
+        self.enter("append");
         if self.failed.load(Ordering::Relaxed) {
             done(Err(io::Error::other("the disk is gone")));
         } else {
@@ -269,6 +282,7 @@ impl EntryLog for FailingLog {
     }
 
     fn read(&self, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<LogEntry>> {
+        self.enter("read");
         if self.log.is_only_on_disk(from) {
             drop(futures::executor::block_on(self.files.clone().lock_owned()));
         }
@@ -284,6 +298,30 @@ impl EntryLog for FailingLog {
     }
 }
 
+/// The methods are called by the core, by the task that applies, and by the heartbeat timer.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_panic_in_a_task_of_consensus_is_fatal() {
+    for method in ["append", "read", "write_hints"] {
+        let mut cluster = Cluster::new(test_options());
+        let directory = cluster.directory.path().join("1");
+        let log = FailingLog {
+            log: new_log(&directory.join("log"), 1, [1].into()),
+            failed: Arc::default(),
+            files: Arc::default(),
+            panics_in: Arc::default(),
+        };
+        let panics_in = log.panics_in.clone();
+        let member = start_member_with(&test_options(), 1, &directory, &cluster.network, log);
+        cluster.members.insert(1, member.unwrap());
+        cluster.consensus(1).campaign().await;
+        cluster.propose("before").await;
+        *panics_in.lock() = method;
+        let _ = in_time("a response", cluster.consensus(1).propose("after".into())).await;
+        eventually(method, || cluster.member(1).handler_calls.fatal.lock().clone()).await;
+        in_time("the member stops", cluster.consensus(1).shutdown()).await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failing_log_is_fatal_and_acknowledges_nothing() {
     let mut cluster = Cluster::new(test_options());
@@ -293,6 +331,7 @@ async fn a_failing_log_is_fatal_and_acknowledges_nothing() {
         log: new_log(&directory.join("log"), 1, [1].into()),
         failed: failed.clone(),
         files: Arc::default(),
+        panics_in: Arc::default(),
     };
     let network = &cluster.network;
     let member = start_member_with(&test_options(), 1, &directory, network, log).unwrap();
@@ -314,7 +353,12 @@ async fn a_leader_works_while_its_disk_reads_old_entries() {
     let directory = cluster.directory.path().join("1");
     let files = Arc::new(tokio::sync::Mutex::new(()));
     let real = new_log(&directory.join("log"), 1, [1].into());
-    let log = FailingLog { log: real.clone(), failed: Arc::default(), files: files.clone() };
+    let log = FailingLog {
+        log: real.clone(),
+        failed: Arc::default(),
+        files: files.clone(),
+        panics_in: Arc::default(),
+    };
     let member = start_member_with(&test_options(), 1, &directory, &cluster.network, log).unwrap();
     cluster.members.insert(1, member);
     let old = cluster.propose("old").await.index;

@@ -7,6 +7,7 @@ mod cluster;
 mod completion;
 mod conformance;
 mod failures;
+mod invariants;
 mod membership;
 mod messages;
 mod network;

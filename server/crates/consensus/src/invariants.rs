@@ -1,0 +1,291 @@
+//! Raft's invariants, asserted in every build.
+//!
+//! openraft checks most of them only in debug builds. [`Invariants`] stands between openraft and the storage, and checks each
+//! write before it happens. A violation stops the member, so that it neither stores nor serves a second history.
+
+use std::fmt;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use metastore_proto::peer;
+use metastore_raft_log::{Completion, LogEntry, LogPosition, LogState};
+use parking_lot::Mutex;
+use prost::Message;
+
+use crate::apply::FatalReporter;
+use crate::entry_log::EntryLog;
+use crate::raft_types::{RaftVote, vote_from_message};
+use crate::state_machine::{
+    AppliedState, CommittedEntry, SnapshotFiles, StateMachine, StateMachineError,
+};
+
+/// Like `assert!`, but it also stops the member. A panic alone would end only one task.
+macro_rules! invariant {
+    ($invariants:expr, $holds:expr, $($message:tt)+) => {
+        let holds: bool = $holds;
+        if !holds {
+            $invariants.violated(format_args!($($message)+));
+        }
+    };
+}
+
+const BUG: &str = "this is a bug in consensus";
+const DIVERGED: &str = "members have lost synced data, or were restored from different backups";
+
+/// A log and a state machine whose writes are checked.
+pub struct Invariants {
+    log: Arc<dyn EntryLog>,
+    state_machine: Arc<dyn StateMachine>,
+    fatal: Arc<FatalReporter>,
+    hard_state: Mutex<HardState>,
+}
+
+/// The state that must never go back.
+#[derive(Clone, Copy)]
+struct HardState {
+    vote: Option<RaftVote>,
+    committed: Option<LogPosition>,
+}
+
+impl HardState {
+    fn term(self) -> u64 {
+        self.vote.map_or(0, |vote| vote.leader_id.term)
+    }
+}
+
+impl Invariants {
+    /// Starts from what is stored. The commit index is not synced, so after a crash the state machine may know a later one.
+    pub(crate) fn new(
+        log: Arc<dyn EntryLog>,
+        state_machine: Arc<dyn StateMachine>,
+        fatal: Arc<FatalReporter>,
+    ) -> io::Result<Self> {
+        let state = log.state();
+        let hard_state = Mutex::new(HardState {
+            vote: state.vote.map(decode_vote).transpose()?,
+            committed: state.committed.max(state_machine.applied().position),
+        });
+        Ok(Self { log, state_machine, fatal, hard_state })
+    }
+
+    /// Leader completeness: the log of the leader of `term`, which has these entries, must contain all that is committed here.
+    ///
+    /// openraft skips entries up to its commit index without comparing them, and acknowledges them.
+    pub fn check_leader(&self, term: u64, entries: impl IntoIterator<Item = LogPosition>) {
+        let state = *self.hard_state.lock();
+        // A deposed leader may have any entries. openraft rejects its request.
+        let Some(committed) = state.committed.filter(|last| term >= state.term().max(last.term))
+        else {
+            return;
+        };
+        for entry in entries {
+            invariant!(
+                self,
+                fit_one_log(entry, committed),
+                "the leader of term {term} has {entry}, which contradicts the committed {committed}: {DIVERGED}"
+            );
+        }
+    }
+
+    #[cold]
+    fn violated(&self, what: fmt::Arguments<'_>) -> ! {
+        let message = format!("a Raft invariant is violated: {what}");
+        self.fatal.report(message.clone());
+        panic!("{message}");
+    }
+}
+
+fn decode_vote(encoded: Bytes) -> io::Result<RaftVote> {
+    peer::Vote::decode(encoded).map(vote_from_message).map_err(io::Error::other)
+}
+
+/// Whether one log can hold both entries: an index has one term, and terms never decrease.
+fn fit_one_log(left: LogPosition, right: LogPosition) -> bool {
+    left.cmp(&right) == left.index.cmp(&right.index)
+}
+
+/// Number of entries up to and including `last`.
+fn length(last: Option<LogPosition>) -> u64 {
+    last.map_or(0, |last| last.index + 1)
+}
+
+#[warn(clippy::missing_trait_methods, reason = "a default would hide the method of the real log")]
+impl EntryLog for Invariants {
+    fn append(&self, entries: Vec<LogEntry>, done: Completion) {
+        let term = self.hard_state.lock().term();
+        let mut last = self.log.state().last;
+        for entry in entries.iter().map(LogEntry::position) {
+            invariant!(
+                self,
+                entry.index == length(last),
+                "{entry} does not continue the log, which ends at {last:?}: {BUG}"
+            );
+            invariant!(self, Some(entry) > last, "{entry} has an older term than {last:?}: {BUG}");
+            invariant!(self, entry.term <= term, "{entry} is ahead of the term {term}: {BUG}");
+            last = Some(entry);
+        }
+        self.log.append(entries, done);
+    }
+
+    fn save_vote(&self, encoded: Bytes, done: Completion) {
+        let vote = match decode_vote(encoded.clone()) {
+            Ok(vote) => vote,
+            Err(error) => return done(Err(error)),
+        };
+        let before = self.hard_state.lock().vote;
+        if let Some(before) = before {
+            invariant!(
+                self,
+                vote.leader_id.term >= before.leader_id.term,
+                "the term goes back from {before} to {vote}: {BUG}"
+            );
+            // Within a term, openraft's order lets only the elected leader replace a vote.
+            invariant!(self, vote >= before, "the vote changes from {before} to {vote}: {BUG}");
+        }
+        self.hard_state.lock().vote = Some(vote);
+        self.log.save_vote(encoded, done);
+    }
+
+    fn save_committed(&self, committed: LogPosition) {
+        let before = self.hard_state.lock().committed;
+        if let Some(before) = before {
+            invariant!(
+                self,
+                committed.index >= before.index,
+                "the commit index goes back from {before} to {committed}: {BUG}"
+            );
+            invariant!(
+                self,
+                fit_one_log(committed, before),
+                "committing {committed} contradicts the committed {before}: {DIVERGED}"
+            );
+        }
+        let last = self.log.state().last;
+        invariant!(
+            self,
+            committed.index < length(last),
+            "{committed} is committed, but the log ends at {last:?}: {BUG}"
+        );
+        self.hard_state.lock().committed = Some(committed);
+        self.log.save_committed(committed);
+    }
+
+    fn truncate_after(&self, last_kept: Option<LogPosition>, done: Completion) {
+        let committed = self.hard_state.lock().committed;
+        invariant!(
+            self,
+            length(last_kept) >= length(committed),
+            "truncating after {last_kept:?} removes the committed {committed:?}: {DIVERGED}"
+        );
+        self.log.truncate_after(last_kept, done);
+    }
+
+    fn purge(&self, up_to: LogPosition, done: Completion) {
+        // A snapshot can hold a batch a moment before the state machine reports it as applied.
+        let snapshot = self.current_snapshot().and_then(|files| files.applied.position);
+        let applied = self.applied().position.max(snapshot);
+        invariant!(
+            self,
+            up_to.index < length(applied),
+            "purging up to {up_to} passes the applied {applied:?}: {BUG}"
+        );
+        self.log.purge(up_to, done);
+    }
+
+    fn state(&self) -> LogState {
+        self.log.state()
+    }
+
+    fn read(&self, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<LogEntry>> {
+        self.log.read(from, to, max_bytes)
+    }
+
+    fn is_only_on_disk(&self, index: u64) -> bool {
+        self.log.is_only_on_disk(index)
+    }
+
+    fn set_caller_writes(&self, caller_writes: bool) {
+        self.log.set_caller_writes(caller_writes);
+    }
+
+    fn queued_bytes(&self) -> usize {
+        self.log.queued_bytes()
+    }
+
+    fn surplus(&self, max_bytes: u64) -> Option<u64> {
+        self.log.surplus(max_bytes)
+    }
+
+    fn write_hints(&self) {
+        self.log.write_hints();
+    }
+
+    fn close(&self) {
+        self.log.close();
+    }
+}
+
+impl StateMachine for Invariants {
+    fn apply(
+        &self,
+        entries: Vec<CommittedEntry>,
+        memberships: Vec<Bytes>,
+    ) -> Result<(), StateMachineError> {
+        if let Some(last) = entries.last().map(|entry| entry.position) {
+            let committed = self.hard_state.lock().committed;
+            invariant!(
+                self,
+                last.index < length(committed),
+                "applying {last} passes the committed {committed:?}: {BUG}"
+            );
+            invariant!(
+                self,
+                committed.is_none_or(|committed| fit_one_log(last, committed)),
+                "applying {last} contradicts the committed {committed:?}: {BUG}"
+            );
+        }
+        self.state_machine.apply(entries, memberships)
+    }
+
+    fn install_snapshot(
+        &self,
+        directory: &Path,
+        snapshot: AppliedState,
+    ) -> Result<(), StateMachineError> {
+        let (last, applied) = (snapshot.position, self.applied().position);
+        invariant!(
+            self,
+            length(last) >= length(applied),
+            "the snapshot at {last:?} is behind the applied {applied:?}: {BUG}"
+        );
+        // At the start, a member's own snapshot may be behind the commit index. The log has the rest.
+        let mut state = self.hard_state.lock();
+        let committed = state.committed;
+        state.committed = committed.max(last);
+        drop(state);
+        invariant!(
+            self,
+            last.zip(committed).is_none_or(|(last, committed)| fit_one_log(last, committed)),
+            "the snapshot at {last:?} contradicts the committed {committed:?}: {DIVERGED}"
+        );
+        self.state_machine.install_snapshot(directory, snapshot)
+    }
+
+    fn applied(&self) -> AppliedState {
+        self.state_machine.applied()
+    }
+
+    fn build_snapshot(&self) -> Result<SnapshotFiles, StateMachineError> {
+        self.state_machine.build_snapshot()
+    }
+
+    fn current_snapshot(&self) -> Option<SnapshotFiles> {
+        self.state_machine.current_snapshot()
+    }
+
+    fn incoming_directory(&self) -> Result<PathBuf, StateMachineError> {
+        self.state_machine.incoming_directory()
+    }
+}

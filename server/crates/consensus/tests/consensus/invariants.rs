@@ -1,0 +1,180 @@
+//! Each of Raft's invariants stops the member when it is violated.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use metastore_consensus::state_machine::{
+    AppliedState, CommittedEntry, EntryPayload, StateMachine,
+};
+use metastore_consensus::testing::{Invariants, invariants};
+use metastore_consensus::{EntryLog, force_single_member};
+use metastore_proto::peer;
+use metastore_raft_log::{
+    Completion, LogEntry, LogIdentity, LogOptions, LogPosition, RaftLog, RealDisk,
+};
+use prost::Message;
+
+use super::cluster::{CLUSTER, Cluster, HandlerCalls, eventually, new_log, open_log, test_options};
+use super::toy::Toy;
+
+fn at(term: u64, index: u64) -> LogPosition {
+    LogPosition { term, index }
+}
+
+fn done() -> Completion {
+    Box::new(Result::unwrap)
+}
+
+fn append(log: &dyn EntryLog, term: u64, index: u64) {
+    log.append(vec![LogEntry { term, index, payload: Bytes::new() }], done());
+}
+
+fn vote(log: &dyn EntryLog, term: u64, member: u64, committed: bool) {
+    log.save_vote(peer::Vote { term, member, committed }.encode_to_vec().into(), done());
+}
+
+fn apply(state_machine: &dyn StateMachine, position: LogPosition) {
+    let entry = CommittedEntry { position, payload: EntryPayload::Blank, responder: None };
+    state_machine.apply(vec![entry], Vec::new()).unwrap();
+}
+
+fn install(member: &Invariants, position: LogPosition) {
+    let snapshot = AppliedState { position: Some(position), membership: Bytes::new() };
+    member.install_snapshot("unused".as_ref(), snapshot).unwrap();
+}
+
+/// Runs `act` on a member that has voted for member 1 in term 3. Its log has the entries 0 to 4 of term 2, of which 1 is
+/// applied. Returns why the member stopped, if it did.
+fn outcome(stored_commit: Option<u64>, act: fn(&Invariants)) -> Option<String> {
+    let directory = tempfile::tempdir().unwrap();
+    let identity = LogIdentity { cluster_id: CLUSTER, member_id: 1 };
+    let options = LogOptions { segment_bytes: 64 * 1024, ..LogOptions::default() };
+    let path = directory.path().join("log");
+    let log = RaftLog::open_inline(Arc::new(RealDisk), &path, identity, options).unwrap();
+    vote(&log, 3, 1, false);
+    (0..5).for_each(|index| append(&log, 2, index));
+    if let Some(index) = stored_commit {
+        log.save_committed(at(2, index));
+    }
+    let toy = Arc::new(Toy::open(&directory.path().join("toy")));
+    (0..2).for_each(|index| apply(&*toy, at(2, index)));
+    let calls = Arc::new(HandlerCalls::default());
+    let member = invariants(Arc::new(log), toy, calls.clone()).unwrap();
+    let before = (member.state(), member.applied());
+    let panicked = catch_unwind(AssertUnwindSafe(|| act(&member))).is_err();
+    let reason = calls.fatal.lock().clone();
+    assert_eq!(panicked, reason.is_some(), "{reason:?}");
+    if panicked {
+        assert_eq!((member.state(), member.applied()), before, "the write has happened");
+    }
+    reason
+}
+
+/// With entry 3 committed.
+#[track_caller]
+fn assert_stops(expected: &str, act: fn(&Invariants)) {
+    let reason = outcome(Some(3), act).expect("the member stops");
+    assert!(reason.contains(expected), "{reason}");
+}
+
+#[test]
+fn a_committed_entry_never_changes() {
+    assert_stops("removes the committed", |member| member.truncate_after(Some(at(2, 2)), done()));
+    assert_stops("removes the committed", |member| member.truncate_after(None, done()));
+    assert_stops("committing index 3 of term 3", |member| member.save_committed(at(3, 3)));
+    assert_stops("contradicts the committed", |member| apply(member, at(3, 2)));
+    assert_stops("contradicts the committed", |member| install(member, at(3, 3)));
+    assert_stops("contradicts the committed", |member| install(member, at(1, 9)));
+    assert_stops("the leader of term 3", |member| member.check_leader(3, [at(3, 2)]));
+    assert_stops("the leader of term 4", |member| member.check_leader(4, [at(1, 3)]));
+}
+
+#[test]
+fn appends_continue_the_log() {
+    assert_stops("does not continue the log", |member| append(member, 3, 6));
+    assert_stops("does not continue the log", |member| append(member, 3, 3));
+    assert_stops("has an older term", |member| append(member, 1, 5));
+    assert_stops("is ahead of the term", |member| append(member, 4, 5));
+}
+
+#[test]
+fn term_vote_and_commit_index_never_go_back() {
+    assert_stops("the term goes back", |member| vote(member, 2, 1, true));
+    assert_stops("the vote changes", |member| vote(member, 3, 2, false));
+    assert_stops("the commit index goes back", |member| member.save_committed(at(2, 2)));
+    assert_stops("is behind the applied", |member| install(member, at(2, 0)));
+}
+
+#[test]
+fn purged_applied_committed_and_the_end_of_the_log_stay_in_order() {
+    assert_stops("passes the applied", |member| member.purge(at(2, 2), done()));
+    assert_stops("passes the committed", |member| apply(member, at(2, 4)));
+    assert_stops("but the log ends at", |member| member.save_committed(at(2, 5)));
+}
+
+#[test]
+fn what_is_applied_counts_as_committed_after_a_crash_lost_the_commit_index() {
+    assert_eq!(outcome(None, |member| member.truncate_after(Some(at(2, 1)), done())), None);
+    assert!(outcome(None, |member| member.truncate_after(Some(at(2, 0)), done())).is_some());
+}
+
+#[test]
+fn a_change_of_leader_violates_nothing() {
+    let reason = outcome(Some(3), |member| {
+        // A deposed leader, then another member wins the term in which this one voted for itself.
+        member.check_leader(1, [at(1, 3)]);
+        member.check_leader(3, [at(2, 3), at(3, 4)]);
+        vote(member, 3, 2, true);
+        member.truncate_after(Some(at(2, 3)), done());
+        append(member, 3, 4);
+        member.save_committed(at(3, 4));
+        [at(2, 2), at(2, 3), at(3, 4)].into_iter().for_each(|entry| apply(member, entry));
+        member.purge(at(3, 4), done());
+    });
+    assert_eq!(reason, None);
+}
+
+/// Two of three members lose their disks and start over. Their leader knows nothing of what the third has committed.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_stops_when_its_leader_has_another_history() {
+    let mut cluster = Cluster::of(3, test_options()).await;
+    cluster.propose_many(20).await;
+    cluster.converge().await;
+    let history = cluster.member(3).toy.commands();
+    let term = cluster.consensus(3).term();
+    for member in [3, 2, 1] {
+        cluster.stop(member).await;
+    }
+    for member in [1, 2] {
+        cluster.wipe(member);
+        let path = cluster.directory.path().join(format!("{member}/log"));
+        let log = new_log(&path, member, [1, 2, 3].into());
+        vote(&log, term + 10, member, false);
+        log.close();
+        cluster.start(member);
+    }
+    cluster.propose("another history").await;
+    cluster.start(3);
+    let stopped = || cluster.member(3).handler_calls.fatal.lock().clone();
+    let reason = eventually("the member stops", stopped).await;
+    assert!(reason.contains("contradicts the committed"), "{reason}");
+    assert_eq!(cluster.member(3).toy.commands(), history);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_forced_new_cluster_violates_nothing() {
+    let mut cluster = Cluster::of(3, test_options()).await;
+    cluster.propose("before").await;
+    cluster.converge().await;
+    for member in 1..=3 {
+        cluster.stop(member).await;
+    }
+    let log = open_log(&cluster.directory.path().join("1/log"), 1);
+    force_single_member(&log, 1, Bytes::new()).unwrap();
+    log.close();
+    cluster.start(1);
+    cluster.propose("after").await;
+    assert_eq!(cluster.read(1).await, ["before", "after"]);
+    cluster.stop(1).await;
+}
