@@ -7,7 +7,7 @@ use std::str::FromStr;
 ///
 /// Clients decide by it what they may ask for: kube-apiserver uses progress requests on a watch only
 /// from 3.5.13 on. It is the answer of `Status.version`, `/version` and the first line of `--version`.
-pub const ETCD_VERSION: &str = "3.7.3";
+pub const ETCD_VERSION: &str = "3.7.5";
 
 /// The storage version that etcd's tools look for, as `/version` and `Status.storage_version` show it.
 pub const STORAGE_VERSION: &str = "3.7.0";

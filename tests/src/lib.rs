@@ -1,6 +1,6 @@
 //! Fixtures for the tests that judge MetaStore from outside, and the checkers they share.
 //!
-//! Owns: starting and breaking real processes (ours and real etcd 3.7.3, the oracle), clients,
+//! Owns: starting and breaking real processes (ours and real etcd 3.7.5, the oracle), clients,
 //! scripts that run on two stores and compare every response, and history checkers. Uses no inside
 //! of the server: everything here goes over the network, as a user's program does.
 //!

@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 /// Which store a fixture starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Program {
-    /// Real etcd 3.7.3, the oracle. `METASTORE_TEST_ETCD` names another version's program.
+    /// Real etcd 3.7.5, the oracle. `METASTORE_TEST_ETCD` names another version's program.
     Etcd,
     /// The server of this repository.
     MetaStore,

@@ -723,7 +723,7 @@ async fn raw(client: Client, path: &str, message: Bytes) -> String {
 
 /// Sends and receives messages as they are.
 #[derive(Clone, Copy, Debug)]
-struct BytesCodec;
+pub struct BytesCodec;
 
 impl tonic::codec::Codec for BytesCodec {
     type Encode = Bytes;

@@ -10,9 +10,9 @@
 #   METASTORE_TOOLS_JOBS   parallel compilations (default: number of cores)
 set -euo pipefail
 
-ETCD_VERSION=3.7.3
-# The module that holds `tools/benchmark` is not served by the module proxy at 3.7.3. The load tool
-# only speaks the v3 API, so the newest one that is served does as well.
+ETCD_VERSION=3.7.5
+# The module that holds `tools/benchmark` is not served by the module proxy at 3.7.5. The load tool
+# only speaks the v3 API, so an older one does as well.
 BENCHMARK_VERSION=3.6.8
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)

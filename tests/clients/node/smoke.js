@@ -47,7 +47,7 @@ async function main(endpoint) {
     await transaction.put('smoke/number').value(number + 1);
   });
   assert.strictEqual(await client.get('smoke/number').number(), 43);
-  assert.strictEqual((await client.maintenance.status()).version, '3.7.3');
+  assert.strictEqual((await client.maintenance.status()).version, '3.7.5');
   assert.ok((await client.cluster.memberList({})).members.length > 0);
   await client.delete().prefix('smoke/');
   client.close();

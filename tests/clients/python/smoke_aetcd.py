@@ -35,7 +35,7 @@ async def main(host, port):
         deleted = await client.delete_range(b"smoke/", b"smoke0")
         assert deleted.deleted == 4, deleted
         status = await client.status()
-        assert status.version == "3.7.3", status.version
+        assert status.version == "3.7.5", status.version
         assert [member async for member in client.members()]
 
 

@@ -8,7 +8,7 @@ import pyetcd
 host, port = sys.argv[1].split(":")
 client = pyetcd.client(host=host, port=int(port), timeout=30)
 
-assert client.status().version == "3.7.3"
+assert client.status().version == "3.7.5"
 assert [member.name for member in client.members]
 client.put("smoke/key", "value")
 assert client.get("smoke/key")[0] == b"value"

@@ -8,7 +8,7 @@ import etcd3gw
 host, port = sys.argv[1].split(":")
 client = etcd3gw.client(host=host, port=int(port), timeout=30)
 
-assert client.status()["version"] == "3.7.3"
+assert client.status()["version"] == "3.7.5"
 assert client.members()
 assert client.put("smoke/key", "value")
 assert client.get("smoke/key") == [b"value"]

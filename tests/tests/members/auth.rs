@@ -1,4 +1,4 @@
-//! Users, roles and tokens: the same requests to a real etcd 3.7.3 and to ours, as root, as users
+//! Users, roles and tokens: the same requests to a real etcd 3.7.5 and to ours, as root, as users
 //! with and without permission, without token and with a wrong one.
 //!
 //! `METASTORE_TEST_SUBJECT=etcd` compares etcd with etcd.

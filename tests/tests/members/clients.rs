@@ -547,7 +547,7 @@ async fn etcdctl_moves_the_leader_and_sees_the_cluster() {
     let output = run(etcdctl(&endpoints, &["endpoint", "health"]), "", COMMAND_LIMIT);
     assert_eq!(output.matches("is healthy").count(), 3, "{output}");
     let output = run(etcdctl(&follower, &["endpoint", "status", "--cluster"]), "", COMMAND_LIMIT);
-    assert_eq!(output.lines().filter(|line| line.contains("3.7.3")).count(), 3, "{output}");
+    assert_eq!(output.lines().filter(|line| line.contains("3.7.5")).count(), 3, "{output}");
     assert_eq!(output.matches(", true, false,").count(), 1, "one leader: {output}");
     run(etcdctl(&endpoints, &["put", "a", "1"]), "", COMMAND_LIMIT);
     cluster.assert_equal_hashes().await;

@@ -1,4 +1,4 @@
-//! The same requests to a real etcd 3.7.3 and to MetaStore with each engine: every field of every
+//! The same requests to a real etcd 3.7.5 and to MetaStore with each engine: every field of every
 //! response, every error's code and text, every watch stream and HashKV must be equal.
 //!
 //! The language of the scripts is described in `metastore_tests::script`.
@@ -22,6 +22,7 @@ use metastore_tests::{Member, MemberBuilder, Program, programs, seed};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
+mod empty_range_end;
 mod errors;
 mod history;
 mod no_leader;

@@ -1,7 +1,7 @@
 //! Services on top of the key-value API: the Lock and Election services, the JSON gateway, the
 //! health endpoints and the plain HTTP API.
 //!
-//! The same requests go to a real etcd 3.7.3 and to MetaStore, and the responses must be equal;
+//! The same requests go to a real etcd 3.7.5 and to MetaStore, and the responses must be equal;
 //! where etcd has nothing to compare with, the responses are checked by themselves.
 //! `METASTORE_TEST_SUBJECT=etcd` compares etcd with etcd.
 

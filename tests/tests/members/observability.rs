@@ -1,4 +1,4 @@
-//! Outputs for operators and dashboards, compared with a real etcd 3.7.3 after the same work.
+//! Outputs for operators and dashboards, compared with a real etcd 3.7.5 after the same work.
 
 #![allow(missing_docs, clippy::unwrap_used)]
 

@@ -26,7 +26,7 @@ use crate::output::Printer;
 use crate::terminal::{say, write_stdout};
 
 /// The version of etcd whose etcdctl this program stands in for.
-const ETCDCTL_VERSION: &str = "3.7.3";
+const ETCDCTL_VERSION: &str = "3.7.5";
 /// The version of the API, as etcdctl prints it.
 const API_VERSION: &str = "3.7";
 

@@ -52,7 +52,7 @@ const NOT_RAISED: &[E] = &[
     E::TimeoutWaitAppliedIndex,
     // In the first half second of a cluster's life only.
     E::ClusterVersionUnavailable,
-    // etcd 3.7.3 reports success for a cancellation without a downgrade.
+    // etcd 3.7 reports success for a cancellation without a downgrade.
     E::NoInflightDowngrade,
     // gRPC's own `context deadline exceeded` comes first.
     E::DeadlineExceeded,

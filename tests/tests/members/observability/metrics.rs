@@ -377,7 +377,7 @@ async fn two_puts_and_a_cancelled_watch_are_counted_to_the_letter() {
     let text = http::get(&member.address(), "/metrics").text();
     for line in [
         "etcd_mvcc_put_total 2",
-        "etcd_server_version{server_version=\"3.7.3\"} 1",
+        "etcd_server_version{server_version=\"3.7.5\"} 1",
         "etcd_cluster_version{cluster_version=\"3.7\"} 1",
         "etcd_server_has_leader 1",
         "grpc_server_handled_total{grpc_code=\"Canceled\",grpc_method=\"Watch\",\

@@ -62,7 +62,7 @@ fn the_version_is_etcds_under_both_names() {
         let output = Command::new(&program).arg("--version").output().unwrap();
         assert!(output.status.success());
         let text = String::from_utf8_lossy(&output.stdout);
-        assert_eq!(text.lines().next(), Some("etcd Version: 3.7.3"), "{}", program.display());
+        assert_eq!(text.lines().next(), Some("etcd Version: 3.7.5"), "{}", program.display());
     }
 }
 

@@ -6,7 +6,7 @@ use metastore_tests::{MemberBuilder, Program};
 
 use super::within;
 
-/// Values with which etcd 3.7.3 does not start, ends, or takes no writes.
+/// Values with which etcd 3.7.5 does not start, ends, or takes no writes.
 const USELESS: &[(&str, &[&str])] = &[
     ("heartbeat-interval", &["0", MAX]),
     ("election-timeout", &["0", "1", MAX]),

@@ -692,7 +692,7 @@ async fn every_service_is_behind_the_proxy() {
             client.hash_kv(0).await.unwrap().hash,
             member.client().hash_kv(0).await.unwrap().hash
         );
-        assert_eq!(client.status().await.unwrap().version, "3.7.3");
+        assert_eq!(client.status().await.unwrap().version, "3.7.5");
 
         let mut stream = client.kv.clone();
         client.put("a", "1").await.unwrap();

@@ -68,7 +68,7 @@ public final class Smoke {
 
       check(!get(client.getClusterClient().listMember()).getMembers().isEmpty(), "members");
       check(
-          get(client.getMaintenanceClient().statusMember("http://" + arguments[0])).getVersion().equals("3.7.3"),
+          get(client.getMaintenanceClient().statusMember("http://" + arguments[0])).getVersion().equals("3.7.5"),
           "status");
       get(keys.delete(bytes("smoke/"), io.etcd.jetcd.options.DeleteOption.builder().isPrefix(true).build()));
       check(

@@ -1,0 +1,96 @@
+//! A `range_end` that is encoded but empty means one key, like one that is left out. Before 3.7.5, etcd deleted all keys from
+//! there on. Most encoders leave empty fields out, so these requests are encoded by hand.
+
+use bytes::Bytes;
+use futures::StreamExt;
+use metastore_tests::client::{Client, decode};
+use metastore_tests::script_runner::BytesCodec;
+use metastore_tests::within;
+use prost::Message;
+use prost::encoding::bytes::encode as encode_bytes;
+
+use super::*;
+
+/// A message with one length-delimited field. Concatenated messages are merged.
+fn field(number: u32, value: &[u8]) -> Vec<u8> {
+    let mut message = Vec::new();
+    encode_bytes(number, &value.to_vec(), &mut message);
+    message
+}
+
+/// The first two fields of a range, a delete and a watch.
+fn key_with_empty_end(key: &str) -> Vec<u8> {
+    [field(1, key.as_bytes()), field(2, b"")].concat()
+}
+
+/// Sends one request, and leaves the stream open.
+async fn call(client: &Client, path: &str, request: Vec<u8>) -> tonic::Streaming<Bytes> {
+    let mut grpc = tonic::client::Grpc::new(client.channel.clone());
+    grpc.ready().await.unwrap();
+    let open = usize::from(path.ends_with("/Watch"));
+    let requests =
+        futures::stream::iter([Bytes::from(request)]).chain(futures::stream::pending().take(open));
+    let call = grpc.streaming(tonic::Request::new(requests), path.parse().unwrap(), BytesCodec);
+    call.await.unwrap().into_inner()
+}
+
+async fn next<M: Message + Default>(responses: &mut tonic::Streaming<Bytes>) -> M {
+    M::decode(responses.message().await.unwrap().unwrap()).unwrap()
+}
+
+async fn assert_only_the_key_is_affected(client: Client) {
+    for key in ["a", "b", "c", "c"] {
+        client.put(key, "v").await.unwrap();
+    }
+
+    let mut responses = call(&client, "/etcdserverpb.KV/Range", key_with_empty_end("a")).await;
+    let range: pb::RangeResponse = next(&mut responses).await;
+    assert_eq!(range.count, 1);
+
+    let mut responses =
+        call(&client, "/etcdserverpb.KV/DeleteRange", key_with_empty_end("a")).await;
+    let delete: pb::DeleteRangeResponse = next(&mut responses).await;
+    assert_eq!(delete.deleted, 1);
+
+    // True for `b`, false for `c`.
+    let has_version_1 = pb::Compare {
+        key: "b".into(),
+        target_union: Some(pb::compare::TargetUnion::Version(1)),
+        ..Default::default()
+    };
+    let compare = field(1, &[has_version_1.encode_to_vec(), field(64, b"")].concat());
+    let [range, delete] = [1, 3].map(|kind| field(2, &field(kind, &key_with_empty_end("b"))));
+    let request = [compare, range, delete].concat();
+    let txn: pb::TxnResponse =
+        next(&mut call(&client, "/etcdserverpb.KV/Txn", request).await).await;
+    assert!(txn.succeeded);
+    let counts = txn.responses.into_iter().map(|operation| match operation.response {
+        Some(pb::response_op::Response::ResponseRange(range)) => range.count,
+        Some(pb::response_op::Response::ResponseDeleteRange(delete)) => delete.deleted,
+        other => panic!("{other:?}"),
+    });
+    assert_eq!(counts.collect::<Vec<_>>(), [1, 1]);
+    assert!(client.get("c").await.unwrap().0.is_some());
+
+    let from_the_start = pb::WatchCreateRequest { start_revision: 1, ..Default::default() };
+    let create = field(1, &[from_the_start.encode_to_vec(), key_with_empty_end("b")].concat());
+    let mut responses = call(&client, "/etcdserverpb.Watch/Watch", create).await;
+    let mut keys = Vec::new();
+    while keys.len() < 2 {
+        let response: pb::WatchResponse = next(&mut responses).await;
+        keys.extend(response.events.iter().map(|event| decode(event.kv.as_ref().unwrap()).key));
+    }
+    assert_eq!(keys, ["b", "b"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs programs of others"]
+async fn an_explicitly_empty_range_end_means_one_key() {
+    within(TEST_LIMIT, async {
+        for member in &Stores::start(&[]).await.members {
+            eprintln!("{:?}", member.builder().command_line());
+            assert_only_the_key_is_affected(member.client()).await;
+        }
+    })
+    .await;
+}
