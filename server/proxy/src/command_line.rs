@@ -14,6 +14,13 @@ pub fn run<C: Parser, O, E: Display>(
     chosen: impl FnOnce(C) -> Option<O>,
     start: impl FnOnce(O) -> Result<(), E>,
 ) -> ExitCode {
+    let mut arguments: Vec<_> = arguments.into_iter().collect();
+    // etcd also takes flags in front of `start`.
+    if arguments.get(1).is_some_and(|first| first.as_encoded_bytes().starts_with(b"-"))
+        && let Some(position) = arguments.iter().position(|argument| argument == "start")
+    {
+        arguments[1..=position].rotate_right(1);
+    }
     let line = match C::try_parse_from(arguments) {
         Ok(line) => line,
         Err(error) => {

@@ -28,7 +28,8 @@ async fn the_gateway_brings_clients_to_the_members_that_live() {
             let dead = format!("127.0.0.1:{}", free_port());
             let listen = format!("127.0.0.1:{}", free_port());
             let child = Command::new(program.path())
-                .args(["gateway", "start", "--listen-addr", &listen])
+                // Flags may stand on both sides of `start`.
+                .args(["gateway", "--listen-addr", &listen, "start"])
                 .arg(format!("--endpoints={dead},{}", member.endpoint()))
                 .stderr(Stdio::null())
                 .spawn()
