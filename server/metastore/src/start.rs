@@ -209,7 +209,7 @@ impl BoundSockets {
         Ok(Self {
             peer_sockets: listeners::bind_peers(config)?,
             client_sockets: listeners::bind_clients(config)?,
-            dialer: PeerDialer::open(&config.peer_tls, server_name)?,
+            dialer: PeerDialer::open(&config.peer_tls, server_name, config.peer_local_address())?,
         })
     }
 }

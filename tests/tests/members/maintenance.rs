@@ -309,6 +309,34 @@ async fn a_defragmentation_gives_back_what_a_snapshot_for_followers_holds() {
     .await;
 }
 
+#[tokio::test]
+async fn options_and_compactions_are_logged_with_the_texts_of_etcd() {
+    let member = MemberBuilder::new(subject())
+        .flag("--max-snapshots=10")
+        .flag("--v2-deprecation=gone")
+        .flag("--snapshot-catchup-entries=1000")
+        .flag("--feature-gates=CompactHashCheck=true")
+        .flag("--compact-hash-check-time=50ms")
+        .start()
+        .await;
+    let client = member.client();
+    compact(&client, client.put("a", "1").await.unwrap()).await;
+    let expected = [
+        "--max-snapshots is deprecated",
+        "--v2-deprecation is deprecated",
+        r#""v2-deprecation":"write-only""#,
+        r#""snapshot-catchup-entries":1000"#,
+        r#""finished scheduled compaction","compact-revision":2"#,
+        "finished compaction hash check",
+    ];
+    eventually("all lines are logged", PATIENCE, || async {
+        let log = member.log();
+        let missing: Vec<_> = expected.iter().filter(|text| !log.contains(**text)).collect();
+        if missing.is_empty() { Ok(()) } else { Err(format!("missing: {missing:?}")) }
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_start_says_why_it_does_not_defragment() {
     within(async {

@@ -140,6 +140,7 @@ impl Compaction {
         self.wake();
         while self.wait(None) {
             let started = Instant::now();
+            let finished_before = reader().finished_compact_revision();
             for step in 1_usize.. {
                 let step_started = Instant::now();
                 let reader = reader();
@@ -165,7 +166,15 @@ impl Compaction {
                         .compaction_total_milliseconds
                         .observe(started.elapsed().as_millis() as f64);
                     METRICS.compaction_last.set(seconds_since_1970());
-                    self.finished.send_replace(reader.finished_compact_revision());
+                    let finished = reader.finished_compact_revision();
+                    if finished > finished_before {
+                        tracing::info!(
+                            "compact-revision" = finished,
+                            took = ?started.elapsed(),
+                            "finished scheduled compaction"
+                        );
+                    }
+                    self.finished.send_replace(finished);
                     break;
                 }
                 if !self.wait(Some(pause)) {

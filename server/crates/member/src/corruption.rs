@@ -341,8 +341,13 @@ pub async fn check_compactions(member: Arc<Member>) {
             continue;
         }
         match member.check_last_compaction(checked).await {
-            Ok(Some(revision)) => checked = revision,
-            Ok(None) => {}
+            Ok(revision) => {
+                checked = revision.unwrap_or(checked);
+                tracing::info!(
+                    "number-of-hashes-checked" = usize::from(revision.is_some()),
+                    "finished compaction hash check"
+                );
+            }
             Err(error) => tracing::warn!(%error, "failed to check compaction hashes"),
         }
     }

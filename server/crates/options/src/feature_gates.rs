@@ -80,7 +80,7 @@ pub const FEATURE_GATES: &[FeatureGate] = &[
         "SetMemberLocalAddr",
         true,
         false,
-        "no effect: the system chooses the address of connections to other members",
+        "connections to other members come from the first IP address in --initial-advertise-peer-urls that is not loopback",
     ),
     gate(
         "StopGRPCServiceOnDefrag",

@@ -398,7 +398,7 @@ options! {
     auto_compaction_retention: String = O::new(G::Clustering, "auto-compaction-retention", K::Text, "0", "History to keep when the store compacts by itself: a duration, or with mode 'revision' a number of revisions.")
         .unit("hours if without a unit").empty("0 = never compact by itself");
     auto_compaction_mode: String = O::new(G::Clustering, "auto-compaction-mode", K::Text, "periodic", "'periodic' or 'revision': how to read --auto-compaction-retention.");
-    _ = O::new(G::Clustering, "v2-deprecation", K::Text, "write-only-drop-data", "Stage at which the v2 store goes away.")
+    _ = O::new(G::Clustering, "v2-deprecation", K::Text, "write-only", "Stage at which the v2 store goes away.")
         .ignored("there is no v2 store");
     // Security
     cert_file: Option<PathBuf> = O::new(G::Security, "cert-file", K::Text, "", "Certificate for clients.").in_file("client-transport-security.cert-file");

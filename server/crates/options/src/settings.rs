@@ -10,6 +10,9 @@ use super::options::{
 };
 use super::value::{Kind, Value};
 
+/// The values of `--v2-deprecation`.
+const V2_STAGES: &[&str] = &["write-only", "write-only-skip-check", "write-only-drop-data", "gone"];
+
 /// Options by name. Options that are not set have their default.
 #[derive(Clone, Debug, Default)]
 pub struct Settings {
@@ -62,6 +65,12 @@ impl Settings {
                 } else if text.is_empty() && option.name == "log-outputs" {
                     // One output without a name, as from Go's `strings.Split`.
                     Value::List(vec![String::new()])
+                } else if option.name == "v2-deprecation" {
+                    // Not a `Kind::Choice`: etcd has another error text here, and takes any text in the file.
+                    if let Some(stage) = text.split(',').find(|stage| !V2_STAGES.contains(stage)) {
+                        return Err(format!("invalid value {stage:?}"));
+                    }
+                    option.kind.parse(text)?
                 } else {
                     option.kind.parse(text)?
                 };

@@ -553,3 +553,19 @@ fn mutated_files_are_read_or_refused() {
     ];
     metastore_mutations::mutated(&corpus, &words, fuzzing::file);
 }
+
+#[test]
+fn an_unknown_stage_of_v2_deprecation_is_refused() {
+    let error = refused(&["--v2-deprecation=not-yet"], &[]).to_string();
+    let expected = r#"invalid value "not-yet" for flag -v2-deprecation: invalid value "not-yet""#;
+    assert_eq!(error.lines().next(), Some(expected));
+}
+
+#[test]
+fn the_local_address_for_peers_is_the_first_advertised_one_that_is_not_loopback() {
+    let urls = "--initial-advertise-peer-urls=http://0.0.0.0:1,http://127.0.0.1:1,http://192.0.2.7:1,http://a:1";
+    let gate = "--feature-gates=SetMemberLocalAddr=true";
+    assert_eq!(start(&[urls, gate], &[]).0.peer_local_address(), Some([192, 0, 2, 7].into()));
+    assert_eq!(start(&[urls], &[]).0.peer_local_address(), None);
+    assert_eq!(start(&[gate], &[]).0.peer_local_address(), None);
+}

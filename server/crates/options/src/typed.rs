@@ -1,5 +1,6 @@
 //! The checked configuration.
 
+use std::net::IpAddr;
 use std::ops::Deref;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use super::follow::FollowSettings;
 use super::options::{OPTIONS, Options, find, is_legacy};
 use super::settings::Settings;
 use super::tls;
-use super::value::Value;
+use super::value::{Kind, Value};
 
 /// The configuration of one member: the fields of [`Options`], and what follows from several of them.
 #[derive(Clone, Debug)]
@@ -109,6 +110,7 @@ impl Config {
             {
                 find(name).expect("an option of the table").default.to_owned()
             }
+            "v2-deprecation" => find(name).expect("an option of the table").default.to_owned(),
             "compaction-batch-limit" => self.compaction_batch_limit.to_string(),
             "compaction-sleep-interval" => go_duration(self.compaction_sleep_interval),
             "watch-progress-notify-interval" => go_duration(self.watch_progress_notify_interval),
@@ -129,15 +131,38 @@ impl Config {
         self.data_dir.join("member")
     }
 
+    /// The source address of connections to other members: with the gate `SetMemberLocalAddr`, the first advertised IP address
+    /// that is neither loopback nor unspecified. `None`: the system chooses.
+    #[must_use]
+    pub fn peer_local_address(&self) -> Option<IpAddr> {
+        if !self.feature_gates.is_enabled("SetMemberLocalAddr") {
+            return None;
+        }
+        self.initial_advertise_peer_urls
+            .iter()
+            .filter_map(|url| url.host.parse::<IpAddr>().ok())
+            .find(|address| !address.is_loopback() && !address.is_unspecified())
+    }
+
     /// Writes the effective configuration as one log line, with the flag names as keys.
     pub fn log_effective(&self) {
         use metastore_telemetry::log;
         let fields: Vec<_> = self
             .effective()
             .into_iter()
-            .map(|(name, value)| (name, serde_json::Value::from(value)))
+            .map(|(name, value)| (name, json_value(name, value)))
             .collect();
         log::record(log::Level::Info, log::here!(), "effective configuration", &fields);
+    }
+}
+
+/// Numbers and booleans have no quotes, as in etcd's log.
+fn json_value(name: &str, value: String) -> serde_json::Value {
+    match find(name).map(|option| option.kind) {
+        Some(Kind::Boolean | Kind::Unsigned | Kind::Unsigned32 | Kind::Signed) => {
+            value.parse().unwrap_or_else(|_| value.into())
+        }
+        _ => value.into(),
     }
 }
 

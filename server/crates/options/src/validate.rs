@@ -22,6 +22,15 @@ pub const METRICS_NEED_TLS: &str =
 pub(super) const ADVERTISE_CLIENT_URLS_REQUIRED: &str =
     "--advertise-client-urls is required when --listen-client-urls is set explicitly";
 
+/// etcd's warnings about deprecated options.
+const DEPRECATED: &[(&str, &str)] = &[
+    ("max-snapshots", "--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8."),
+    (
+        "v2-deprecation",
+        "--v2-deprecation is deprecated and scheduled for removal in v3.8. The default value is enforced, ignoring user input.",
+    ),
+];
+
 const DEFAULT_NAME: &str = "default";
 
 /// Longest election timeout: etcd's limit.
@@ -401,6 +410,8 @@ fn check_supported(
             }
         }
     }
+    let deprecated = DEPRECATED.iter().filter(|(name, _)| settings.is_set(name));
+    notices.extend(deprecated.map(|(_, warning)| Notice::warn(*warning)));
     for gate in options.feature_gates.changed_without_effect() {
         notices.push(Notice::info("feature gate is accepted and has no effect").with("gate", gate));
     }

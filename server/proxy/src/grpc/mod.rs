@@ -275,6 +275,7 @@ fn sync_endpoints(upstream: &Cluster, interval: Duration) {
     }
     let upstream = upstream.clone();
     tokio::spawn(async move {
+        let mut current = Vec::new();
         loop {
             tokio::time::sleep(interval).await;
             let path = rpc::MEMBER_LIST.path();
@@ -289,10 +290,18 @@ fn sync_endpoints(upstream: &Cluster, interval: Duration) {
                         .filter(|member| !member.name.is_empty() && !member.is_learner)
                         .flat_map(|member| member.client_ur_ls)
                         .collect();
-                    if !urls.is_empty()
-                        && let Err(error) = upstream.replace_endpoints(&urls)
-                    {
-                        tracing::warn!(error, "auto sync endpoints failed");
+                    if urls.is_empty() || urls == current {
+                        continue;
+                    }
+                    match upstream.replace_endpoints(&urls) {
+                        Ok(()) => {
+                            tracing::info!(
+                                endpoints = urls.join(","),
+                                "set etcd endpoints by autoSync"
+                            );
+                            current = urls;
+                        }
+                        Err(error) => tracing::warn!(error, "auto sync endpoints failed"),
                     }
                 }
                 Err(error) => {

@@ -962,6 +962,26 @@ fn logged_calls(log: &str) -> Vec<String> {
     calls
 }
 
+#[tokio::test]
+async fn synced_endpoints_are_logged() {
+    let member = Member::start(subject()).await;
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let flags = ["--endpoints-auto-sync-interval=50ms"];
+    let _proxy = Proxy::spawn_with_log(
+        Program::MetaStore,
+        &member.address(),
+        &flags,
+        log.reopen().unwrap().into(),
+    );
+    eventually("the advertised URL is logged", LIMIT, || async {
+        let log = std::fs::read_to_string(log.path()).unwrap();
+        let is_logged =
+            log.lines().any(|line| line.contains("autoSync") && line.contains(&member.endpoint()));
+        if is_logged { Ok(()) } else { Err(log) }
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs programs of others"]
 async fn calls_are_logged_as_by_etcds_proxy_and_without_secrets() {

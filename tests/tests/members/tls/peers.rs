@@ -164,6 +164,27 @@ async fn handshakes_take_no_time_of_consensus_and_of_clients() {
 }
 
 #[tokio::test]
+async fn a_member_dials_from_its_advertised_address_with_the_feature_gate() {
+    // Connecting a UDP socket sends nothing, and reveals the address of the default route.
+    let route = std::net::UdpSocket::bind("0.0.0.0:0").unwrap();
+    if route.connect("192.0.2.1:9").is_err() {
+        eprintln!("skipped: this machine has only loopback addresses");
+        return;
+    }
+    let address = route.local_addr().unwrap().ip();
+    let peer = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let builder = MemberBuilder::new(subject()).behind(format!("{address}:1"));
+    let members = vec![
+        (builder.member_name().to_owned(), builder.peer_url()),
+        ("peer".to_owned(), format!("http://{}", peer.local_addr().unwrap())),
+    ];
+    let _member =
+        builder.initial_cluster(members).flag("--feature-gates=SetMemberLocalAddr=true").spawn();
+    let accepted = tokio::time::timeout(CLUSTER_LIMIT, peer.accept()).await;
+    assert_eq!(accepted.unwrap().unwrap().1.ip(), address);
+}
+
+#[tokio::test]
 async fn a_certificate_for_another_address_is_no_peers() {
     let certificates = Certificates::new();
     let flag = |name: &str, path: &std::path::Path| format!("--peer-{name}={}", path.display());

@@ -1,11 +1,12 @@
 //! Peer connections over TCP.
 
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream, lookup_host};
 
 use super::{Connector, Listener, Negotiation, negotiate};
 use crate::options::SNAPSHOT_PROGRESS_TIMEOUT_DEFAULT;
@@ -20,21 +21,38 @@ const UNACKNOWLEDGED_MAX: Duration = SNAPSHOT_PROGRESS_TIMEOUT_DEFAULT;
 /// seconds; a machine that comes back is found sooner by another one.
 const SECOND_CONNECT_AFTER: Duration = Duration::from_millis(1500);
 
-/// Connects to another member. The caller bounds the time.
+/// Connects to another member, from the address `local` if one is given. The caller bounds the time.
 ///
 /// # Errors
 /// The error of the operating system.
-pub async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
+pub async fn connect(host: &str, port: u16, local: Option<IpAddr>) -> io::Result<TcpStream> {
     let second = async {
         tokio::time::sleep(SECOND_CONNECT_AFTER).await;
-        TcpStream::connect((host, port)).await
+        connect_once(host, port, local).await
     };
     let stream = tokio::select! {
-        stream = TcpStream::connect((host, port)) => stream?,
+        stream = connect_once(host, port, local) => stream?,
         stream = second => stream?,
     };
     prepare(&stream)?;
     Ok(stream)
+}
+
+async fn connect_once(host: &str, port: u16, local: Option<IpAddr>) -> io::Result<TcpStream> {
+    let Some(local) = local else {
+        return TcpStream::connect((host, port)).await;
+    };
+    let mut error = io::Error::other("no suitable address found");
+    let addresses = lookup_host((host, port)).await?;
+    for remote in addresses.filter(|remote| remote.is_ipv4() == local.is_ipv4()) {
+        let socket = if local.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+        socket.bind((local, 0).into())?;
+        match socket.connect(remote).await {
+            Ok(stream) => return Ok(stream),
+            Err(last) => error = last,
+        }
+    }
+    Err(error)
 }
 
 /// Sets the options of a connection between members.
@@ -63,7 +81,7 @@ impl Connector for TcpConnector {
                     format!("{address} is not plain TCP"),
                 ));
             };
-            Ok(Box::new(connect(host, *port).await?) as BoxedStream)
+            Ok(Box::new(connect(host, *port, None).await?) as BoxedStream)
         })
     }
 }

@@ -161,7 +161,7 @@ async fn a_connection_outlives_a_receiver_that_reads_nothing_for_a_while() {
     const BYTES: usize = 64 << 20;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
-    let mut sender = connect_tcp("127.0.0.1", port).await.unwrap();
+    let mut sender = connect_tcp("127.0.0.1", port, None).await.unwrap();
     let (mut receiver, _) = listener.accept().await.unwrap();
     let sending = tokio::spawn(async move { sender.write_all(&vec![7; BYTES]).await });
     tokio::time::sleep(STALL).await;

@@ -3,6 +3,7 @@
 //! Consensus only uses streams; this module makes them.
 
 use std::io;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -42,16 +43,21 @@ pub fn address_of(url: &ListenUrl) -> PeerAddress {
 #[derive(Clone)]
 pub struct PeerDialer {
     tls: Arc<ClientTls>,
+    local_address: Option<IpAddr>,
 }
 
 impl PeerDialer {
     /// Reads what the calls to other members need. `server_name` is expected in their certificates
-    /// instead of the host of their URL.
+    /// instead of the host of their URL. `local_address` is the source address of TCP connections.
     ///
     /// # Errors
     /// Files that cannot be read or used.
-    pub fn open(settings: &TlsSettings, server_name: Option<String>) -> Result<Self, TlsError> {
-        Ok(Self { tls: Arc::new(ClientTls::open(settings)?.expecting(server_name)) })
+    pub fn open(
+        settings: &TlsSettings,
+        server_name: Option<String>,
+        local_address: Option<IpAddr>,
+    ) -> Result<Self, TlsError> {
+        Ok(Self { tls: Arc::new(ClientTls::open(settings)?.expecting(server_name)), local_address })
     }
 
     /// Connects. The caller bounds the time.
@@ -61,8 +67,9 @@ impl PeerDialer {
     pub async fn dial(&self, address: &PeerAddress) -> io::Result<BoxedStream> {
         match address {
             PeerAddress::Tcp { host, port, encrypted } => {
-                let stream =
-                    connect_tcp(host, *port).await.map_err(|error| dial_error(address, &error))?;
+                let stream = connect_tcp(host, *port, self.local_address)
+                    .await
+                    .map_err(|error| dial_error(address, &error))?;
                 self.encrypt(stream, host, *encrypted).await
             }
             PeerAddress::Unix { path, encrypted } => {
