@@ -144,6 +144,9 @@ impl Services {
     }
 }
 
+/// A response to a write is sent up to this size even if the client is at its limit. Its stream takes about as much memory.
+const SMALL_RESPONSE_BYTES: usize = 4096;
+
 /// A unary call on its way.
 pub struct Call {
     services: Services,
@@ -168,7 +171,7 @@ pub struct Call {
 struct BytesReservation {
     limits: Arc<ClientLimits>,
     client: ClientKey,
-    _request: Reservation,
+    request: Reservation,
 }
 
 impl Call {
@@ -202,7 +205,7 @@ impl Call {
                     let bytes = message.len() as u64;
                     let request = limits.reserve(&client, Resource::Bytes, bytes);
                     Some(Box::new(BytesReservation {
-                        _request: request.map_err(|error| refuse(error.into()))?,
+                        request: request.map_err(|error| refuse(error.into()))?,
                         limits,
                         client,
                     }))
@@ -302,14 +305,22 @@ impl Call {
         }
     }
 
-    /// Reserves the bytes of a response, beside those of the request. `None`: the client has no limit.
-    fn reserve_answer(&self, answer: &Bytes) -> Result<Option<Reservation>, EtcdError> {
-        let Some(reservation) = &self.reservation else {
+    /// Reserves the bytes of a response in place of those of the request. `None`: they are not counted.
+    fn reserve_answer(&mut self, answer: &Bytes) -> Result<Option<Reservation>, Status> {
+        let Some(reservation) = self.reservation.take() else {
             return Ok(None);
         };
-        let BytesReservation { limits, client, .. } = &**reservation;
-        let bytes = answer.len() as u64;
-        limits.reserve(client, Resource::Bytes, bytes).map(Some)
+        let BytesReservation { limits, client, request } = *reservation;
+        drop(request);
+        match limits.reserve(&client, Resource::Bytes, answer.len() as u64) {
+            Ok(reserved) => Ok(Some(reserved)),
+            Err(error) if self.rpc.is_repeatable() => Err(error.into()),
+            // The request has been executed. After `too many requests` the client would send it again.
+            Err(_) if answer.len() <= SMALL_RESPONSE_BYTES => Ok(None),
+            Err(_) => Err(Status::unknown(
+                "the request was executed, but its response exceeds --client-max-inflight-bytes",
+            )),
+        }
     }
 }
 

@@ -130,6 +130,44 @@ async fn streams_of_a_client_are_limited_and_calls_are_not() {
     .await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_large_response_passes_alone_and_otherwise_reports_that_the_write_was_executed() {
+    within(async {
+        let member =
+            MemberBuilder::new(Program::MetaStore).flag("--client-max-inflight-bytes=1000");
+        let member = member.start().await;
+        let client = member.client();
+        client.put("a", vec![b'v'; 10_000]).await.unwrap();
+        let mut applied = 1;
+        let put = pb::PutRequest {
+            key: "a".into(),
+            ignore_value: true,
+            prev_kv: true,
+            ..Default::default()
+        };
+        let mut dropped_responses = 0;
+        while dropped_responses == 0 {
+            let puts = (0..8).map(|_| async { client.kv.clone().put(put.clone()).await });
+            for result in futures::future::join_all(puts).await {
+                match result {
+                    Ok(_) => applied += 1,
+                    Err(status) if status.message().starts_with("the request was executed") => {
+                        applied += 1;
+                        dropped_responses += 1;
+                    }
+                    Err(status) => assert_eq!(status.message(), "etcdserver: too many requests"),
+                }
+            }
+            // The member may release the bytes of a response after the client has it.
+            let found = eventually("the read is admitted", SOON, || async {
+                client.get("a").await.map_err(|status| status.to_string())
+            });
+            assert_eq!(found.await.0.unwrap().version, applied);
+        }
+    })
+    .await;
+}
+
 async fn auth(member: &Member, path: &str, body: &str) -> serde_json::Value {
     let path = format!("/v3/{path}");
     let answer = HttpRequest::new("POST", &path).body(body).send(&member.address()).await;
