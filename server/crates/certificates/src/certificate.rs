@@ -10,8 +10,8 @@ use x509_parser::prelude::{X509Certificate, X509Version};
 use crate::names::{Name, Subtrees, address};
 use crate::signatures::{PublicKey, Signature};
 
-/// Characters of a subject in a message: the other side may send any length.
-const SUBJECT_CHARACTERS_MAX: usize = 200;
+/// Characters of a subject or an OID in a message: the other side may send any length.
+const QUOTED_CHARACTERS_MAX: usize = 200;
 
 /// The extensions that decide what a certificate is good for: key usage, alternative names, basic constraints,
 /// name constraints, policy mappings, policy constraints and extended key usage.
@@ -89,7 +89,7 @@ impl Certificate {
             element(sequence, position).ok_or_else(|| malformed(&"malformed algorithm identifier"))
         };
         let mut certificate = Self {
-            subject: subject(&parsed),
+            subject: shortened(parsed.subject()),
             // Go keeps the last one as well.
             common_name: parsed
                 .subject()
@@ -149,8 +149,8 @@ impl Certificate {
             }
             ParsedExtension::SubjectAlternativeName(names) => {
                 self.names = Name::all(&names.general_names)?;
-                if let Some(name) = self.names.iter().find(|name| name.is_no_address()) {
-                    return Err(format!("x509: cannot parse IP address {name:?}"));
+                if let Some(Name::Ip(bytes)) = self.names.iter().find(|name| name.is_no_address()) {
+                    return Err(format!("x509: cannot parse IP address of length {}", bytes.len()));
                 }
                 !self.names.is_empty()
             }
@@ -185,7 +185,8 @@ impl Certificate {
             _ => false,
         };
         if extension.critical && !is_understood {
-            self.obstacle = Some(format!("unhandled critical extension {}", extension.oid));
+            let oid = shortened(&extension.oid);
+            self.obstacle = Some(format!("unhandled critical extension {oid}"));
         }
         Ok(())
     }
@@ -220,10 +221,10 @@ impl Certificate {
     }
 }
 
-fn subject(parsed: &X509Certificate<'_>) -> String {
-    let subject = parsed.subject().to_string();
-    let mut short: String = subject.chars().take(SUBJECT_CHARACTERS_MAX).collect();
-    if short.len() < subject.len() {
+fn shortened(value: &impl std::fmt::Display) -> String {
+    let whole = value.to_string();
+    let mut short: String = whole.chars().take(QUOTED_CHARACTERS_MAX).collect();
+    if short.len() < whole.len() {
         short.push('…');
     }
     short
@@ -249,4 +250,34 @@ pub(crate) fn seconds(time: UnixTime) -> i64 {
 pub fn significant(bytes: &[u8]) -> &[u8] {
     let zeros = bytes.iter().take_while(|byte| **byte == 0).count();
     &bytes[zeros..]
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{CertificateParams, CustomExtension, KeyPair};
+
+    use super::*;
+
+    fn read_with(extension: CustomExtension) -> Result<Certificate, String> {
+        let mut params = CertificateParams::default();
+        params.custom_extensions.push(extension);
+        Certificate::read(params.self_signed(&KeyPair::generate().unwrap()).unwrap().der())
+    }
+
+    /// Errors are logged before the peer is authenticated.
+    #[test]
+    fn an_error_quotes_only_the_start_of_a_long_oid() {
+        let mut extension = CustomExtension::from_oid_content(&[1; 10_000], Vec::new());
+        extension.set_criticality(true);
+        let error = read_with(extension).unwrap().obstacle.unwrap();
+        assert!(error.starts_with("unhandled critical extension 1.1.1."), "{error}");
+        assert!(error.len() < 300, "{} bytes", error.len());
+    }
+
+    #[test]
+    fn an_error_does_not_quote_a_malformed_address() {
+        let names = [&[0x30, 102, 0x87, 100][..], &[0xff; 100]].concat();
+        let error = read_with(CustomExtension::from_oid_content(&[2, 5, 29, 17], names));
+        assert_eq!(error.unwrap_err(), "x509: cannot parse IP address of length 100");
+    }
 }
