@@ -43,7 +43,9 @@ pub(super) fn replace_invalid(flags: u8, payload: &mut [u8]) {
         .filter(|(flag, _)| flags & flag != 0)
         .map(|(_, bytes)| bytes)
         .sum::<usize>();
-    let Some(block) = payload.get_mut(start..) else {
+    let padding = payload.first().filter(|_| flags & PADDED.0 != 0).copied().unwrap_or(0);
+    let end = payload.len().saturating_sub(padding.into());
+    let Some(block) = payload.get_mut(start..end) else {
         return;
     };
     let Some(value) = (Headers { block, position: 0 }).authority() else {
@@ -250,8 +252,15 @@ mod tests {
             assert_eq!(replaced(0, &field(b"[::1")), field(b"aaaa"));
             assert_eq!(replaced(0, &field(b"x:80")), field(b"x:80"));
         }
-        let padded = [&[3, 0, 0, 0, 0, 9][..], &block(b"\x41\x02#x")].concat();
-        assert!(replaced(0x28, &padded).ends_with(b"\x41\x02aa\x5f\0"));
+        let padded = [&[3, 0, 0, 0, 0, 9][..], &block(b"\x41\x02#x"), &[0; 3]].concat();
+        assert!(replaced(0x28, &padded).ends_with(b"\x41\x02aa\x5f\0\0\0\0"));
+    }
+
+    #[test]
+    fn padding_is_no_part_of_a_value() {
+        // The last two characters of the value follow in a CONTINUATION frame.
+        let padded = b"\x02\x41\x04x:\0\0";
+        assert_eq!(replaced(0x08, padded), padded);
     }
 
     #[test]
