@@ -44,6 +44,9 @@ impl PingCount {
 
     /// A ping has arrived.
     pub(super) fn add_ping(&mut self, now: Instant) {
+        if self.is_exceeded() {
+            return;
+        }
         let last_ping = self.last_ping.replace(now);
         if std::mem::take(&mut self.has_answered) {
             self.early_pings = 0;
@@ -52,7 +55,7 @@ impl PingCount {
         let is_idle = Arc::strong_count(&self.open_requests) == 1;
         let interval_min = if is_idle { IDLE_INTERVAL_MIN } else { self.interval_min };
         if last_ping.is_some_and(|last| now.duration_since(last) < interval_min) {
-            self.early_pings = self.early_pings.saturating_add(1);
+            self.early_pings += 1;
         }
     }
 
@@ -93,6 +96,16 @@ mod tests {
         assert_eq!(pings_until_the_end(&mut count, INTERVAL), None);
         drop(request);
         assert_eq!(pings_until_the_end(&mut count, INTERVAL), Some(3));
+    }
+
+    /// The connection checks only at the end of a turn, which may hold thousands of pings.
+    #[test]
+    fn a_response_does_not_undo_an_exceeded_limit() {
+        let mut count = PingCount::new(INTERVAL);
+        assert!(pings_until_the_end(&mut count, Duration::ZERO).is_some());
+        count.add_answer();
+        count.add_ping(Instant::now());
+        assert!(count.is_exceeded());
     }
 
     #[test]
