@@ -64,7 +64,7 @@ simulate: ## simulate clusters with fresh seeds: DURATION=10m or SEEDS=2000; SEE
 	@$(ENVIRONMENT) $(or $(PROFILE),release); cargo test --workspace --profile $(or $(PROFILE),release) --test cluster_simulation -- --ignored --nocapture
 
 .PHONY: fuzz
-fuzz: ## fuzzing that follows the coverage, ten minutes for each of five targets: TARGETS="options log"
+fuzz: ## fuzzing that follows the coverage, ten minutes for each of seven targets: TARGETS="options log"
 	@tests/fuzz/run.sh $(TARGETS)
 
 .PHONY: bench

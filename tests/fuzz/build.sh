@@ -7,6 +7,8 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 # shellcheck source=/dev/null
 source .ci/scripts/environment.sh dev
 cd tests/fuzz
+# The same versions of libraries as in the server.
+cp ../../Cargo.lock .
 export RUSTFLAGS="--cfg fuzzing -Cdebug-assertions -Coverflow-checks -Ccodegen-units=1 \
 -Cpasses=sancov-module \
 -Cllvm-args=-sanitizer-coverage-level=4 \

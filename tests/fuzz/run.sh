@@ -6,10 +6,10 @@
 set -euo pipefail
 
 cd "$(dirname "${BASH_SOURCE[0]}")"
-./build.sh --features server
 programs=target/$(rustc -vV | sed -n 's/^host: //p')/debug
 targets=("$@")
-[ $# -gt 0 ] || targets=(gateway_json request_message options bolt_file log)
+[ $# -gt 0 ] || targets=(gateway_json request_message options bolt_file log x509 http2)
+./build.sh --features "${targets[*]}"
 mkdir -p target/failures
 for target in "${targets[@]}"; do
     seeds=corpus/$target
@@ -17,7 +17,7 @@ for target in "${targets[@]}"; do
     mkdir -p "$seeds" "$found"
     echo "fuzz: $target for ${SECONDS_EACH:-600} s"
     "$programs/fuzz_$target" -max_total_time="${SECONDS_EACH:-600}" -max_len=32768 -timeout=10 -rss_limit_mb=1024 \
-        -artifact_prefix="target/failures/$target-" -print_final_stats=1 "$found" "$seeds" \
+        -len_control=20 -entropic_scale_per_exec_time=1 -artifact_prefix="target/failures/$target-" -print_final_stats=1 "$found" "$seeds" \
         2>"target/$target.log" || { tail -n 40 "target/$target.log" >&2; exit 1; }
     grep -E "^stat::number_of_executed_units|cov:" "target/$target.log" | tail -n 2
     if [ "${MINIMISE:-0}" = 1 ]; then

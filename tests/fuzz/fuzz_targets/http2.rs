@@ -1,0 +1,220 @@
+//! The HTTP/2 frame layer between the socket and hyper. An input is `mode ‖ size ‖ four chunk sizes ‖ frames`.
+//!
+//! The mode selects one of [`echo`], [`compare_with_hyper`] and [`serve_slow_client`]. Time is virtual, so a lost
+//! wake-up fails at once.
+#![no_main]
+
+// By path: the module is private, and its crate needs most libraries of the server.
+#[path = "../../../server/crates/grpc/src/http2/mod.rs"]
+mod http2;
+mod protocol {
+    pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+}
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{HeaderMap, Method, Request, Response, Uri};
+use http_body_util::Full;
+use hyper::body::Incoming;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, duplex, split};
+use tokio::time::{sleep, timeout};
+
+use crate::http2::{FrameStream, PingCount};
+use crate::protocol::PREFACE;
+
+const HEAD_BYTES: usize = 9;
+const HEADERS: u8 = 1;
+const GO_AWAY: u8 = 7;
+const PAYLOAD_BYTES_MAX: usize = 16 * 1024;
+/// Bytes that the layer may hold for a client that does not read, in both directions together.
+const BUFFERED_BYTES_MAX: usize = 256 * 1024;
+/// The virtual clock advances only when all tasks are blocked, so sleeping for this long waits until they are.
+const IDLE: Duration = Duration::from_millis(1);
+const LARGE: usize = 1 << 20;
+
+type Requests = Arc<Mutex<Vec<(Method, Uri, HeaderMap)>>>;
+
+libfuzzer_sys::fuzz_target!(|input: &[u8]| {
+    let &[mode, size, a, b, c, d, ref frames @ ..] = input else {
+        return;
+    };
+    // Larger chunks for larger inputs keep each run short.
+    let chunks =
+        |bytes: usize| [a, b, c, d].map(|chunk| (usize::from(chunk) + 1) * (bytes / 1024 + 1));
+    let run = async {
+        match mode % 3 {
+            0 => {
+                let times = if size == u8::MAX { LARGE / 2 / (frames.len() + 1) } else { 1 };
+                let sent = [PREFACE, &frames.repeat(times)].concat();
+                let chunked = echo(&sent, chunks(sent.len())).await;
+                assert!(chunked == echo(&sent, [LARGE; 4]).await, "the chunking matters");
+            }
+            1 => compare_with_hyper(frames, chunks(frames.len())).await,
+            _ => {
+                let body_bytes = usize::from(size) * usize::from(size);
+                serve_slow_client(frames, chunks(frames.len() + body_bytes), body_bytes).await;
+            }
+        }
+    };
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    let runtime = runtime.enable_time().start_paused(true).build().expect("a runtime");
+    runtime.block_on(async { timeout(Duration::from_secs(3600), run).await.expect("a deadlock") });
+});
+
+/// Sends bytes through both directions of the layer. Only the payloads of HEADERS frames may change, only an
+/// incomplete frame may be held back, and a client that does not read is blocked.
+async fn echo(sent: &[u8], chunks: [usize; 4]) -> Vec<u8> {
+    let (client, socket) = duplex(chunks[0]);
+    let stream = FrameStream::new(socket, None);
+    let mut inner = stream.clone();
+    let server = stream.serve(async move {
+        inner.read_exact(&mut [0; PREFACE.len()]).await.expect("the preface");
+        let mut buffer = vec![0; chunks[1].min(PAYLOAD_BYTES_MAX)];
+        while let bytes @ 1.. = inner.read(&mut buffer).await.expect("a read") {
+            inner.write_all(&buffer[..bytes]).await.expect("a write");
+        }
+        inner.shutdown().await.expect("a shutdown");
+        Ok(())
+    });
+    let (mut reader, mut writer) = split(client);
+    let is_sent = Mutex::new(false);
+    let send = async {
+        send(&mut writer, sent, &chunks[2..]).await;
+        *is_sent.lock() = true;
+        writer.shutdown().await.expect("a shutdown");
+    };
+    let receive = async {
+        sleep(IDLE).await;
+        assert!(!*is_sent.lock() || sent.len() <= BUFFERED_BYTES_MAX + 2 * chunks[0]);
+        receive(&mut reader).await
+    };
+    let (result, (), received) = tokio::join!(server, send, receive);
+    result.expect("the echo does not fail");
+
+    let mut rest = &received[..];
+    for (frame, is_complete) in cut(&sent[PREFACE.len()..]) {
+        let is_headers = frame.get(3) == Some(&HEADERS);
+        if !is_complete && rest.is_empty() {
+            assert!(frame.len() < HEAD_BYTES + if is_headers { PAYLOAD_BYTES_MAX } else { 0 });
+            break;
+        }
+        let echoed = rest.split_off(..frame.len()).expect("bytes are lost");
+        let fixed = if is_headers { HEAD_BYTES } else { frame.len() };
+        assert!(echoed[..fixed] == frame[..fixed], "bytes have changed");
+    }
+    assert!(rest.is_empty(), "bytes were added");
+    received
+}
+
+/// The layer may make hyper accept more requests, but must not lose or change one that hyper accepts without it.
+async fn compare_with_hyper(frames: &[u8], chunks: [usize; 4]) {
+    let (plain_client, socket) = duplex(LARGE);
+    let plain = Requests::default();
+    tokio::spawn(hyper(socket, Arc::clone(&plain), 10));
+    let (layered_client, socket) = duplex(chunks[0]);
+    let layered = Requests::default();
+    let stream = FrameStream::new(socket, None);
+    tokio::spawn(stream.clone().serve(hyper(stream, Arc::clone(&layered), 10)));
+    let [mut to_plain, mut to_layered] = [plain_client, layered_client].map(|client| {
+        let (mut reader, writer) = split(client);
+        tokio::spawn(async move { receive(&mut reader).await });
+        writer
+    });
+    // One frame at a time: else a later error may or may not overtake a request.
+    for frame in [PREFACE].into_iter().chain(cut(frames).map(|(frame, _)| frame)) {
+        let is_open = send(&mut to_plain, frame, &[LARGE]).await;
+        send(&mut to_layered, frame, &chunks[1..]).await;
+        sleep(IDLE).await;
+        let (plain, layered) = (plain.lock().pop(), layered.lock().pop());
+        if !is_open || plain.is_none() && layered.is_some() {
+            return;
+        }
+        assert_eq!(plain, layered);
+    }
+}
+
+/// Serves a client that starts to read late. The connection has to end, and a client that pings too often gets whole
+/// frames with a GOAWAY at the end.
+async fn serve_slow_client(frames: &[u8], chunks: [usize; 4], body_bytes: usize) {
+    let (client, socket) = duplex(chunks[0]);
+    let pings = PingCount::new(Duration::from_secs(3600));
+    let _open_request = pings.open_requests().upgrade();
+    let stream = FrameStream::new(socket, Some(pings));
+    let server = stream.clone().serve(hyper(stream, Requests::default(), body_bytes));
+    let (mut reader, mut writer) = split(client);
+    let send = async {
+        send(&mut writer, &[PREFACE, frames].concat(), &chunks[1..]).await;
+        sleep(2 * IDLE).await;
+        writer.shutdown().await.expect("a shutdown");
+    };
+    let receive = async {
+        sleep(IDLE).await;
+        receive(&mut reader).await
+    };
+    let (result, (), received) = tokio::join!(server, send, receive);
+    // After an error of hyper the rest is not sent.
+    if result.as_ref().is_err_and(|error| error != "too_many_pings") {
+        return;
+    }
+    let (last, is_complete) = cut(&received).last().expect("at least the settings");
+    assert!(is_complete, "a frame is cut off");
+    assert!(result.is_ok() || last[3] == GO_AWAY && last.ends_with(b"too_many_pings"));
+}
+
+/// A connection of hyper that records requests and responds with a body of this size.
+async fn hyper(
+    socket: impl AsyncRead + AsyncWrite + Unpin,
+    requests: Requests,
+    body_bytes: usize,
+) -> hyper::Result<()> {
+    static BODY: [u8; 1 << 16] = [0; 1 << 16];
+    let service = hyper::service::service_fn(move |request: Request<Incoming>| {
+        let (head, _) = request.into_parts();
+        requests.lock().push((head.method, head.uri, head.headers));
+        let body = Full::new(Bytes::from_static(&BODY[..body_bytes]));
+        std::future::ready(Ok::<_, Infallible>(Response::new(body)))
+    });
+    hyper::server::conn::http2::Builder::new(TokioExecutor::new())
+        .auto_date_header(false)
+        .max_header_list_size(64 * 1024)
+        .serve_connection(TokioIo::new(socket), service)
+        .await
+}
+
+/// Writes in chunks of these sizes. Returns whether the connection is still open.
+async fn send(writer: &mut (impl AsyncWrite + Unpin), mut bytes: &[u8], chunks: &[usize]) -> bool {
+    let mut chunks = chunks.iter().cycle();
+    while let Some(size) = chunks.next().filter(|_| !bytes.is_empty()) {
+        let chunk;
+        (chunk, bytes) = bytes.split_at(bytes.len().min(*size));
+        if writer.write_all(chunk).await.is_err() {
+            return false;
+        }
+        tokio::task::yield_now().await;
+    }
+    true
+}
+
+async fn receive(reader: &mut (impl AsyncRead + Unpin)) -> Vec<u8> {
+    let mut received = Vec::new();
+    reader.read_to_end(&mut received).await.expect("a pipe does not fail");
+    received
+}
+
+/// The frames of a byte stream, and whether each is complete.
+fn cut(mut bytes: &[u8]) -> impl Iterator<Item = (&[u8], bool)> {
+    std::iter::from_fn(move || {
+        let length = match *bytes {
+            [] => return None,
+            [a, b, c, ..] => HEAD_BYTES + u32::from_be_bytes([0, a, b, c]) as usize,
+            _ => HEAD_BYTES,
+        };
+        let frame = bytes.split_off(..length.min(bytes.len()))?;
+        Some((frame, frame.len() == length))
+    })
+}
