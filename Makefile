@@ -48,7 +48,7 @@ test-again: ## run the tests with these texts in their names: TESTS="disk:: leas
 	@.ci/scripts/test.sh again $(TESTS)
 
 .PHONY: check
-check: ## format, lints, licences and dependencies; writes nothing
+check: ## format, lints of Rust and shell, licences and dependencies; writes nothing
 	@$(ENVIRONMENT); .ci/scripts/check.sh
 
 .PHONY: fix

@@ -9,14 +9,19 @@ cargo clippy --workspace --all-targets -- -D warnings
 cargo clippy --workspace --test object_stores -- -D warnings
 cargo clippy --package metastore-server --package metastorectl --no-default-features -- -D warnings
 
+# Left out, because they mostly hit correct code: `A && B || C`, `$` in single quotes, and functions that are passed by name.
+shellcheck=$(.ci/scripts/tool.sh shellcheck)
+git grep --untracked -lzE '^(#!.*[/ ](ba)?sh$|# shellcheck shell=)' -- ':!*.md' ':!*.rs' |
+    xargs -0 "$shellcheck" --external-sources --source-path=SCRIPTDIR --severity=info --exclude=SC2015,SC2016,SC2317,SC2329
+
 # The workflows of .github: wrong keys, expressions and versions.
-"$(.ci/scripts/tool.sh actionlint)"
+"$(.ci/scripts/tool.sh actionlint)" -shellcheck "$shellcheck"
 
 deny=$(.ci/scripts/tool.sh cargo-deny)
 "$deny" --log-level error check bans licenses sources
-# Advisories need the network and change without us: what they say is shown, and what fails is fetching them.
-if "$deny" fetch db 2>/dev/null; then
-    "$deny" --log-level error check --disable-fetch advisories
+# Advisories need the network. Only a developer may go without them.
+if [ -n "${CI:-}" ] || "$deny" fetch db 2>/dev/null; then
+    "$deny" --log-level error check advisories
 else
     echo "check: the database of advisories cannot be reached, so known vulnerabilities were not looked for" >&2
 fi

@@ -6,6 +6,7 @@
 #
 #   Rust      cargo of at least the version in Cargo.toml (.ci/scripts/rust.sh)
 #   RocksDB   built once into the user's cache (server/crates/store-rocksdb/build-rocksdb.sh)
+# shellcheck shell=bash
 
 _root=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 

@@ -24,12 +24,12 @@ packages=(--package metastore-server --package metastorectl --no-default-feature
 # The crates that are not compiled yet.
 missing_crates() {
     comm -23 <(cargo tree --quiet "${packages[@]}" --edges normal,build --prefix none --format '{p}' | cut -d' ' -f1 | sort -u) \
-        <(ls "$programs/.fingerprint" 2>/dev/null | sed 's/-[0-9a-f]*$//' | sort -u)
+        <(find "$programs/.fingerprint" -mindepth 1 -maxdepth 1 -printf '%f\n' 2>/dev/null | sed 's/-[0-9a-f]*$//' | sort -u)
 }
 
 # Shows on one line how far cargo is. Everything else that it says is printed as it is.
 show_progress() {
-    local count=$1 compiled=0 line begin= end=$'\n'
+    local count=$1 compiled=0 line begin='' end=$'\n'
     # On a terminal, each line takes the place of the one before.
     [ ! -t 2 ] || { begin=$'\r\033[K' end=; }
     while IFS= read -r line; do

@@ -1,22 +1,35 @@
 #!/usr/bin/env bash
-# Prints where a tool is, and builds it once into the user's cache. All machines use the same version.
+# Prints where a tool is, and builds it once into the user's cache. All machines use the same version, except of
+# ShellCheck, which comes from the distribution.
 #
-#   .ci/scripts/tool.sh cargo-deny|cargo-deb|actionlint
+#   .ci/scripts/tool.sh cargo-deny|cargo-deb|actionlint|kind|shellcheck
 set -euo pipefail
 
 case ${1:-} in
 cargo-deny) version=0.20.2 ;;
 cargo-deb) version=3.8.0 ;;
-actionlint) version=1.7.12 ;;
-*) echo "usage: tool.sh cargo-deny|cargo-deb|actionlint" >&2; exit 1 ;;
+actionlint) version=1.7.12 go_package=github.com/rhysd/actionlint/cmd/actionlint ;;
+kind) version=0.33.0 go_package=sigs.k8s.io/kind ;;
+shellcheck)
+    if ! command -v shellcheck >/dev/null; then
+        echo "tool: installing the package shellcheck" >&2
+        as_root=()
+        [ "$(id -u)" = 0 ] || as_root=(sudo -n)
+        "${as_root[@]}" apt-get update -qq >&2
+        "${as_root[@]}" apt-get install -y -qq --no-install-recommends shellcheck >&2
+    fi
+    command -v shellcheck
+    exit
+    ;;
+*) echo "usage: tool.sh cargo-deny|cargo-deb|actionlint|kind|shellcheck" >&2; exit 1 ;;
 esac
 
 folder=${XDG_CACHE_HOME:-$HOME/.cache}/metastore/$1-$version
 if [ ! -x "$folder/bin/$1" ]; then
     echo "tool: building $1 $version once; this takes some minutes" >&2
-    if [ "$1" = actionlint ]; then
+    if [ -n "${go_package:-}" ]; then
         go=$("$(dirname "${BASH_SOURCE[0]}")/../../tests/tools/go.sh")
-        GOBIN=$folder/bin "$go" install "github.com/rhysd/actionlint/cmd/actionlint@v$version" >&2
+        GOBIN=$folder/bin "$go" install "$go_package@v$version" >&2
     else
         # A target of its own: with the one of the repository all its packages would be rebuilt.
         CARGO_TARGET_DIR="$folder/target" cargo install --quiet --locked --version "$version" --root "$folder" "$1" >&2

@@ -21,7 +21,7 @@ if [ ! -d "$cache/made" ]; then
     say "making the definitions of cert-manager $CERT_MANAGER_VERSION and the Prometheus operator $PROMETHEUS_OPERATOR_VERSION"
     export GOTOOLCHAIN=local GOFLAGS='-mod=mod -buildvcs=false' CGO_ENABLED=0 GOWORK=off
     # controller-gen asks for `go` itself.
-    export PATH=$(dirname "$go"):$PATH
+    PATH=$(dirname "$go"):$PATH
     types=(github.com/cert-manager/cert-manager/pkg/apis/certmanager/v1
         github.com/prometheus-operator/prometheus-operator/pkg/apis/monitoring/v1)
     rm -rf "$cache/module" "$cache/partial"

@@ -1,5 +1,5 @@
 # A part of nodes.sh, which sources it: the charts beside the operator's, and a node that is lost to a new member.
-# shellcheck shell=bash
+# shellcheck shell=bash disable=SC2154 # nodes.sh sets the variables.
 
 # --- the other charts, as a user installs, tests and upgrades them
 team_chart() {

@@ -1,5 +1,5 @@
 # A part of nodes.sh, which sources it: the history of a cluster in S3, undos, and restores to a moment.
-# shellcheck shell=bash
+# shellcheck shell=bash disable=SC2154 # nodes.sh sets the variables.
 
 history_store="{s3: {bucket: backups, prefix: kept, endpoint: \"http://$s3_address\", credentialsSecretRef: {name: history-keys}}}"
 keepers=metastore.io/cluster=ledger,app.kubernetes.io/component=history

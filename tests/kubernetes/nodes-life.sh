@@ -1,5 +1,5 @@
 # A part of nodes.sh, which sources it: the life of a cluster while clients write and read, and its history.
-# shellcheck shell=bash
+# shellcheck shell=bash disable=SC2154 # nodes.sh sets the variables.
 
 step "clients write and read" start_clients plain-clients http://example:2379
 quietly() { sleep 10; } # nothing happens: what the other figures are compared with

@@ -1,6 +1,6 @@
 # A part of nodes.sh, which sources it: for MINUTES, owners, clouds and nodes misbehave at random, the operator is killed now and then,
 # and clients write and read. SEED repeats the same events.
-# shellcheck shell=bash
+# shellcheck shell=bash disable=SC2154 # nodes.sh sets the variables.
 
 RANDOM=${SEED:=$RANDOM}
 say "${MINUTES:=60} minutes of misbehaviour with SEED=$SEED"
@@ -126,7 +126,7 @@ end=$((SECONDS + MINUTES * 60))
 while [ $SECONDS -lt $end ]; do
     # Not in a subshell: that has a seed of its own.
     event=${events[RANDOM % ${#events[@]}]}
-    during busy-clients "${event//_/ }" misbehave "$event" $RANDOM $((RANDOM % 100))
+    during busy-clients "${event//_/ }" misbehave "$event" "$RANDOM" "$((RANDOM % 100))"
 done
 
 kill "$assassin"

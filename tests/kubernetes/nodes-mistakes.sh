@@ -1,5 +1,5 @@
 # A part of nodes.sh, which sources it: what owners of clusters do by mistake, and how they get their data back.
-# shellcheck shell=bash
+# shellcheck shell=bash disable=SC2154 # nodes.sh sets the variables.
 
 claims() { kubectl get pvc -l "metastore.io/cluster=$1,!metastore.io/retired" -o jsonpath='{.items[*].metadata.uid}' | tr ' ' '\n' | sort; }
 

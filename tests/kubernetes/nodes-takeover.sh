@@ -1,6 +1,6 @@
 # A part of nodes.sh, which sources it: kubeadm makes an etcd on three nodes, and MetaStore takes its place by the commands
 # and the manifest of docs/take-over.md.
-# shellcheck shell=bash
+# shellcheck shell=bash disable=SC2154 # nodes.sh sets the variables.
 
 "$here/cluster/build.sh" kubeadm
 
@@ -59,7 +59,8 @@ write_manifest() {
 }
 control() { kubectl -n kube-system exec metastore-node-1 -- metastorectl "$@"; }
 copy() {
-    local node members=node-1=https://$(address 1):12380
+    local node members
+    members=node-1=https://$(address 1):12380
     write_manifest 1 new "$members"
     for node in 2 3; do
         eventually "member $((node - 1)) is ready" ready "metastore-node-$((node - 1))"

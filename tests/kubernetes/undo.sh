@@ -3,7 +3,7 @@
 #
 #   LATE_SECONDS   least time between the deletion and the first undo; the store is compacted meanwhile [default: 0]
 #   HOLD_SECONDS   how long nothing may be deleted again after each undo [default: 20]
-# shellcheck shell=bash
+# shellcheck shell=bash disable=SC2154,SC2034 # It shares variables with control-plane.sh.
 
 history=${METASTORE_HISTORY_BIN:-${CARGO_TARGET_DIR:-$here/../../target}/debug/metastore-history}
 cat >"$work/encryption.yaml" <<YAML

@@ -239,7 +239,7 @@ has_version() { curl --silent "$(client 0)/version" | grep -q "\"etcdcluster\":\
 
 # ask MINOR: starts the members anew on a copy of their directories, and writes down what they return.
 ask() {
-  local number id original=$data
+  local number original=$data
   data=$work/copy
   rm -rf "$data"
   cp -r "$original" "$data"
