@@ -102,3 +102,7 @@ e2e-object-stores: ## backups into S3 and Azure, against servers of their protoc
 .PHONY: e2e-nodes
 e2e-nodes: kubernetes-tools ## the operator on a real Kubernetes with nodes that run containers; needs root
 	@$(ENVIRONMENT); cargo build --workspace --bins --tests; tests/kubernetes/nodes.sh
+
+.PHONY: e2e-kind
+e2e-kind: images ## the operator on kind: a cluster loses its leader and keeps its data; needs Docker
+	@tests/kubernetes/kind.sh

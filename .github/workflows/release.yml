@@ -8,6 +8,11 @@ on:
 permissions: {}
 
 jobs:
+  tests:
+    uses: ./.github/workflows/tests.yml
+    permissions:
+      contents: read
+
   build:
     name: make dist
     strategy:
@@ -35,7 +40,7 @@ jobs:
           if-no-files-found: error
 
   publish:
-    needs: build
+    needs: [tests, build]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     permissions:

@@ -5,6 +5,7 @@ on:
   push:
     branches: [main]
   pull_request:
+  workflow_call:
 
 permissions:
   contents: read
@@ -22,6 +23,11 @@ jobs:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
+      - uses: Swatinem/rust-cache@c19371144df3bb44fab255c43d04cbc2ab54d1c4 # v2.9.1
+        with:
+          # RocksDB and the external tools.
+          cache-directories: ~/.cache/metastore
+          save-if: ${{ github.ref == 'refs/heads/main' }}
       - run: .ci/run
 
   check:
@@ -32,4 +38,9 @@ jobs:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
+      - uses: Swatinem/rust-cache@c19371144df3bb44fab255c43d04cbc2ab54d1c4 # v2.9.1
+        with:
+          # RocksDB and the external tools.
+          cache-directories: ~/.cache/metastore
+          save-if: ${{ github.ref == 'refs/heads/main' }}
       - run: make check

@@ -1,0 +1,63 @@
+# Checks that take too long for each change, or whose result changes without one. Each is a `make` target.
+name: nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  nightly:
+    name: ${{ matrix.name }}
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - name: simulate
+            command: make simulate DURATION=30m
+          - name: fresh-seed
+            command: export SEED=$RANDOM$RANDOM; echo "SEED=$SEED make test"; make test
+          - name: fuzz
+            command: make fuzz
+            workspace: tests/fuzz
+          - name: conformance
+            # The suites run in network namespaces, which Ubuntu denies to ordinary users.
+            command: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0; make conformance
+          - name: upgrade
+            # From the latest release; before the first one, from the commit before this one.
+            command: make e2e-upgrade OLD="$(git describe --tags --match 'v*' --abbrev=0 || echo HEAD~)"
+          - name: kind
+            command: make e2e-kind
+          - name: check
+            command: make check
+    runs-on: ubuntu-24.04
+    timeout-minutes: 300
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+          fetch-depth: 0
+      - uses: Swatinem/rust-cache@c19371144df3bb44fab255c43d04cbc2ab54d1c4 # v2.9.1
+        with:
+          key: ${{ matrix.name }}
+          workspaces: ${{ matrix.workspace || '.' }}
+          # RocksDB and the external tools.
+          cache-directories: ~/.cache/metastore
+      # Naming the shell turns on pipefail.
+      - shell: bash
+        env:
+          COMMAND: ${{ matrix.command }}
+        run: bash -ec "$COMMAND" 2>&1 | tee "$RUNNER_TEMP/output.log"
+      - if: failure() || cancelled()
+        uses: actions/upload-artifact@043fb46d1a93c77aae656e7c1c64a875d1fc6a0a # v7.0.1
+        with:
+          name: ${{ matrix.name }}
+          path: |
+            ${{ runner.temp }}/output.log
+            tests/fuzz/target/failures/
+            tests/fuzz/target/*.log
+            target/conformance/
+            target/kind/
