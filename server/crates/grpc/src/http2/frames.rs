@@ -120,7 +120,7 @@ impl FrameQueue {
         });
     }
 
-    /// Shows `visit` the head of each new frame, with the payload if all of it is here.
+    /// Shows `visit` the head of each new frame, with the payload if all of it is here and hyper accepts its size.
     pub(super) fn check(&mut self, mut visit: impl FnMut(FrameHead, &mut [u8])) {
         loop {
             let payload = self.payload_left.min(self.bytes.len() - self.checked);
@@ -130,9 +130,9 @@ impl FrameQueue {
                 return;
             };
             let start = self.checked + HEAD_BYTES;
-            let payload = self.bytes.get_mut(start..start + head.payload_bytes);
-            if payload.is_none() && head.kind == HEADERS && head.payload_bytes <= PAYLOAD_BYTES_MAX
-            {
+            let fits = head.payload_bytes <= PAYLOAD_BYTES_MAX;
+            let payload = self.bytes.get_mut(start..start + head.payload_bytes).filter(|_| fits);
+            if payload.is_none() && head.kind == HEADERS && fits {
                 return;
             }
             visit(head, payload.unwrap_or_default());
@@ -205,5 +205,13 @@ mod tests {
         queue.buffer().extend(head);
         queue.check(|_, payload| assert!(payload.is_empty()));
         assert_eq!(queue.ready(), head);
+    }
+
+    #[test]
+    fn headers_that_are_too_long_are_not_shown_even_if_they_are_complete() {
+        let mut queue = FrameQueue::default();
+        queue.buffer().extend(encode(HEADERS, 4, 1, &vec![0; PAYLOAD_BYTES_MAX + 1]));
+        queue.check(|_, payload| assert!(payload.is_empty()));
+        assert!(queue.is_between_frames());
     }
 }
