@@ -620,7 +620,7 @@ impl Consensus {
         request.leadership_transfer = true;
         // Both fail only when the core has stopped.
         let _ = inner.raft.vote(request).await;
-        // On trial: the transfer may have succeeded a moment ago.
+        // With pre-vote: the transfer may have succeeded a moment ago.
         let _ = inner.raft.trigger().elect(true).await;
     }
 

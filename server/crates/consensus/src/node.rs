@@ -82,7 +82,7 @@ pub(crate) struct Node {
 /// A vote must be answered within openraft's `election_timeout_min`, and before it is, the voter has synced it. So that is
 /// 6/5 E, or there would be no leader on slow disks and over long distances; etcd waits for E to 2E. The leader's lease, in
 /// which no member votes for another one, is `election_timeout_max` = 5/4 E. openraft's ticks would look for heartbeats and elections
-/// every few milliseconds. [`PeriodicWork::send_heartbeat`] and [`replace_silent_leader`] run when they are due.
+/// every few milliseconds. [`PeriodicWork::send_heartbeat`] and [`run_election_timer`] run when they are due.
 pub(crate) fn raft_config(options: &ConsensusOptions) -> Result<Config, StartError> {
     let heartbeat = millis(options.heartbeat_interval);
     let election = millis(options.election_timeout);
@@ -106,7 +106,7 @@ pub(crate) fn raft_config(options: &ConsensusOptions) -> Result<Config, StartErr
         heartbeat_min_interval: Some(suppression),
         election_timeout_min: election * 6 / 5,
         election_timeout_max: millis(lease(options.election_timeout)),
-        // `PeriodicWork::may_send_heartbeats` decides that.
+        // `PeriodicWork::check_quorum` decides that.
         quorum_loss_probe_interval: None,
         enable_leader_restore: Some(false),
         allow_log_reversion: Some(false),
@@ -123,12 +123,12 @@ pub(crate) fn raft_config(options: &ConsensusOptions) -> Result<Config, StartErr
     config.validate().map_err(|error| StartError::Options(error.to_string()))
 }
 
-/// Stands for election when the leader has been silent for 5/4 E to 7/4 E, where etcd has E to 2E. After a start, when it may be that
-/// no member leads, the first time is shorter.
+/// The election timer: campaigns when the leader has been silent for 5/4 E to 7/4 E, where etcd has E to 2E. After a start, the
+/// first timeout is shorter unless a leader makes contact.
 ///
 /// An election takes two round trips and two syncs. If several terms pass without a leader, the elections may need more time, so
-/// each further term adds 1/2 E to E. That part is random, too: members split the votes if they begin within one way of a message.
-async fn replace_silent_leader(
+/// each further term adds a backoff of 1/2 E to E. That part is random, too: members split the votes if they begin within one way of a message.
+async fn run_election_timer(
     election_timeout: Duration,
     pre_vote: bool,
     raft: RaftNode,
@@ -151,17 +151,21 @@ async fn replace_silent_leader(
             if role.leader.is_some() {
                 term_with_leader = role.term;
             }
+            // While the leader's lease lasts, an early pre-vote is rejected and only restarts this timer.
+            if role.leads || contact.silence().is_some() {
+                least = millis(lease(election_timeout));
+            }
             let failed = role.term.saturating_sub(term_with_leader + 1).min(FAILED_ELECTIONS_MAX);
-            let patience = Duration::from_millis(least + jitter + failed * (election / 2 + jitter));
+            let timeout = Duration::from_millis(least + jitter + failed * (election / 2 + jitter));
             let heard = contact.silence().into_iter().chain(contact.since_vote());
             let silence = heard.fold(active_at.elapsed(), Duration::min);
-            let left = patience.saturating_sub(silence);
+            let left = timeout.saturating_sub(silence);
             if left.is_zero() {
                 break;
             }
             tokio::time::sleep(left).await;
         }
-        // With a vote on trial, no term is used up while other members still have contact with the leader.
+        // With pre-vote, no term is used up while other members still have contact with the leader.
         if raft.trigger().elect(pre_vote).await.is_err() {
             return;
         }
@@ -289,7 +293,7 @@ impl Node {
         }
         fatal.spawn(
             "the election timer",
-            replace_silent_leader(
+            run_election_timer(
                 options.election_timeout,
                 options.pre_vote,
                 raft.clone(),
@@ -452,8 +456,7 @@ impl PeriodicWork {
     async fn send_heartbeat(&mut self) {
         let leads = self.leadership.role().leads;
         // Writes would soon wait for the disk of this leader. Without heartbeats another member is elected, as with etcd.
-        if leads && self.has_others() && !self.leadership.disk_hangs() && self.may_send_heartbeats()
-        {
+        if leads && self.has_others() && !self.leadership.disk_hangs() && self.check_quorum() {
             // Fails only when the core has stopped.
             let _ = self.raft.trigger().heartbeat().await;
             self.send_early_heartbeat();
@@ -482,11 +485,11 @@ impl PeriodicWork {
         });
     }
 
-    /// A leader whose heartbeats arrive and whose answers do not would keep its followers from electing another one. So it
-    /// is silent for two election timeouts after it sent heartbeats for one in vain.
+    /// Check quorum: a leader that sends heartbeats but gets no responses would keep its followers from electing another one.
+    /// So it is silent for two election timeouts after it sent heartbeats for one in vain.
     ///
     /// Counted are heartbeats and not time: a leader that stood still, as virtual machines do, has tried nothing yet.
-    fn may_send_heartbeats(&mut self) -> bool {
+    fn check_quorum(&mut self) -> bool {
         let answered_at = self.leadership.majority_answered_at();
         if answered_at != self.majority_answered_at {
             self.majority_answered_at = answered_at;

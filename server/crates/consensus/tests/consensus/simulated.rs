@@ -44,6 +44,7 @@ async fn carry(
         }
     };
     let receiving = async move {
+        let mut is_handshake = true;
         while let Some((at, bytes)) = receiver.recv().await {
             tokio::time::sleep_until(at).await;
             let paused = *pipes.paused.lock();
@@ -53,6 +54,9 @@ async fn carry(
                 tokio::time::sleep_until(until).await;
             }
             if *pipes.deaf.lock() == Some(member) {
+                continue;
+            }
+            if !std::mem::take(&mut is_handshake) && *pipes.only_handshakes.lock() == Some(member) {
                 continue;
             }
             if to.write_all(&bytes).await.is_err() {
@@ -73,6 +77,8 @@ struct Pipes {
     paused: Mutex<Option<(u64, Instant)>>,
     /// A member whose messages arrive, and that receives none.
     deaf: Mutex<Option<u64>>,
+    /// A member that can connect, but receives nothing after the handshake.
+    only_handshakes: Mutex<Option<u64>>,
     /// Bytes per second on the way to a member, and when its link is free again. Without an entry there is no limit.
     bandwidths: Mutex<BTreeMap<u64, (u64, Instant)>>,
     listeners: Mutex<BTreeMap<u16, mpsc::UnboundedSender<DuplexStream>>>,
@@ -385,6 +391,17 @@ async fn a_dead_leader_is_replaced_after_few_election_timeouts() {
     );
 }
 
+/// The short timeout after a start must not apply to a follower that has had a leader. Split votes may slow down a few runs.
+#[tokio::test(start_paused = true)]
+async fn the_first_failover_after_a_start_takes_one_election_timeout() {
+    let mut outages = Vec::new();
+    for seed in 0..9 {
+        outages.push(outage(seed, false, Duration::from_millis(1)).await);
+    }
+    outages.sort();
+    assert!(outages[4] < Duration::from_millis(1750), "{outages:?}");
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_leader_whose_process_has_ended_is_replaced_at_once() {
     for round_trip in [0, 40, 120].map(Duration::from_millis) {
@@ -468,6 +485,34 @@ async fn a_leader_that_hears_no_answer_is_replaced() {
         (others[1].leader() == Some(next)).then_some(())
     })
     .await;
+}
+
+/// Its heartbeats keep arriving over new connections, so only check quorum lets the followers time out.
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_connects_but_gets_no_responses_is_replaced() {
+    let directory = tempfile::tempdir().unwrap();
+    let pipes = Arc::<Pipes>::default();
+    let options = ConsensusOptions::new(CLUSTER, 0);
+    let (members, leader) = start_settled(directory.path(), &pipes, &options, 1).await;
+    *pipes.only_handshakes.lock() = Some(leader);
+    let (follower, _) = &members[&(leader % 3 + 1)];
+    eventually("another leader", || follower.leader().filter(|next| *next != leader)).await;
+}
+
+/// With one heartbeat in flight at a time, the last confirmation would be up to two round trips old.
+#[tokio::test(start_paused = true)]
+async fn an_idle_leader_far_from_the_others_never_reports_a_lost_quorum() {
+    let directory = tempfile::tempdir().unwrap();
+    let pipes = Arc::new(Pipes { latency: Duration::from_millis(300), ..Pipes::default() });
+    let members = start_three(directory.path(), &pipes, &Arc::default(), 1).await;
+    agreed_leader(&members).await;
+    // New connections take some round trips.
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    let (leader, _) = &members[&agreed_leader(&members).await];
+    for _ in 0..100 {
+        assert!(leader.is_leader());
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
 }
 
 /// Three members, and their leader once it has answered a write.
