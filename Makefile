@@ -67,6 +67,10 @@ simulate: ## simulate clusters with fresh seeds: DURATION=10m or SEEDS=2000; SEE
 fuzz: ## fuzzing that follows the coverage, ten minutes for each of seven targets: TARGETS="options log"
 	@tests/fuzz/run.sh $(TARGETS)
 
+.PHONY: conformance
+conformance: ## the test suites of etcd and kube-apiserver against the release build, or SERVER=binary; SUITES=e2e TESTS=Lease
+	@tests/conformance/run.sh
+
 .PHONY: bench
 bench: ## measure MetaStore and etcd in turn; takes about an hour
 	@tests/bench/run.sh $(ARGUMENTS)

@@ -1,0 +1,178 @@
+// Command conformance builds the test suites of etcd and kube-apiserver, runs them against a server binary, and compares the
+// outcomes with expectations.txt. See README.md.
+package main
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"log"
+	"os"
+	"os/signal"
+	"path/filepath"
+	"regexp"
+	"runtime"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"text/tabwriter"
+	"time"
+)
+
+// A suite is a Go package with tests.
+type suite struct {
+	name, module, pkg string
+}
+
+const (
+	etcdModule      = "."
+	apiserverModule = "apiserver"
+)
+
+// The suites with the longest tests start first.
+var suites = []suite{
+	{"common", etcdModule, "go.etcd.io/etcd/tests/v3/common"},
+	{"e2e", etcdModule, "go.etcd.io/etcd/tests/v3/e2e"},
+	{"robustness", etcdModule, "./robustness"},
+	{"apiserver-cacher", apiserverModule, "k8s.io/apiserver/pkg/storage/cacher"},
+	{"apiserver-consistency", apiserverModule, "k8s.io/apiserver/pkg/storage/cacher/consistency"},
+	{"apiserver-delegator", apiserverModule, "k8s.io/apiserver/pkg/storage/cacher/delegator"},
+	{"apiserver-etcd3", apiserverModule, "k8s.io/apiserver/pkg/storage/etcd3"},
+	{"apiserver-factory", apiserverModule, "k8s.io/apiserver/pkg/storage/storagebackend/factory"},
+}
+
+var (
+	server       = flag.String("server", "", "the server binary under test")
+	tools        = flag.String("tools", "", "the directory with etcdctl and etcdutl")
+	output       = flag.String("output", "", "the directory for test binaries and logs")
+	suitePattern = flag.String("suites", "", "run only the suites that match this regular expression")
+	testPattern  = flag.String("tests", "", "run only the top-level tests that match this regular expression")
+	jobs         = flag.Int("jobs", 3*runtime.NumCPU(), "the number of tests that run at once")
+	timeout      = flag.Duration("timeout", 6*time.Minute, "the timeout of each top-level test")
+	goCommand    = flag.String("go", "go", "the go command")
+)
+
+func main() {
+	log.SetFlags(0)
+	log.SetPrefix("conformance: ")
+	flag.Parse()
+	expected := must(parseExpectations(string(must(os.ReadFile("expectations.txt")))))
+	runner := newRunner()
+	tests, problems := selectTests(runner, expected)
+
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+	start := time.Now()
+	var parallel, serial []*test
+	for _, t := range tests {
+		switch {
+		case expected.outcomes[t.id()] == exclude:
+			t.outcomes = map[string]outcome{t.id(): exclude}
+		case expected.serial[t.id()]:
+			serial = append(serial, t)
+		default:
+			parallel = append(parallel, t)
+		}
+	}
+	log.Printf("running %d tests, %d at once, then %d one by one", len(parallel), *jobs, len(serial))
+	runAll(ctx, runner, expected, parallel, *jobs)
+	runAll(ctx, runner, expected, serial, 1)
+	if ctx.Err() != nil {
+		log.Fatal("interrupted")
+	}
+
+	printTable(tests, expected)
+	for _, t := range tests {
+		problems = append(problems, t.problems...)
+	}
+	fmt.Printf("\n%d problems in %s. Logs: %s\n", len(problems), time.Since(start).Round(time.Second), runner.results)
+	if len(problems) > 0 {
+		log.Fatal("\n" + strings.Join(problems, "\n"))
+	}
+}
+
+// selectTests builds the selected suites. It returns their selected tests, and the listed tests that do not exist.
+func selectTests(runner *runner, expected expectations) (tests []*test, problems []string) {
+	wantedSuite, wantedTest := must(regexp.Compile(*suitePattern)), must(regexp.Compile(*testPattern))
+	existing, unselected := map[string]bool{}, map[string]bool{}
+	for _, s := range suites {
+		if !wantedSuite.MatchString(s.name) {
+			unselected[s.name] = true
+			continue
+		}
+		for _, t := range runner.build(s) {
+			existing[t.id()] = true
+			if wantedTest.MatchString(t.name) {
+				tests = append(tests, t)
+			}
+		}
+	}
+	if len(tests) == 0 {
+		log.Fatal("no test matches")
+	}
+	for _, id := range expected.ids {
+		if parts := strings.Split(id, "/"); !unselected[parts[0]] && !existing[parts[0]+"/"+parts[1]] {
+			problems = append(problems, id+": listed, but does not exist")
+		}
+	}
+	return tests, problems
+}
+
+func runAll(ctx context.Context, runner *runner, expected expectations, tests []*test, jobs int) {
+	slots := make(chan struct{}, max(jobs, 1))
+	var running sync.WaitGroup
+	for _, t := range tests {
+		if slots <- struct{}{}; ctx.Err() != nil {
+			break
+		}
+		running.Go(func() {
+			defer func() { <-slots }()
+			runner.run(ctx, t)
+			t.problems = expected.check(t.id(), t.outcomes, t.aborted)
+			verdict := "ok"
+			if len(t.problems) > 0 {
+				verdict = "UNEXPECTED"
+			} else {
+				_ = os.RemoveAll(filepath.Join(runner.results, t.id()))
+			}
+			log.Printf("%-10s %4s %5.1fs %s", verdict, t.outcomes[t.id()], t.took.Seconds(), t.id())
+		})
+	}
+	running.Wait()
+}
+
+// printTable counts cases: tests and subtests that have no subtests themselves.
+func printTable(tests []*test, expected expectations) {
+	table := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', tabwriter.AlignRight)
+	defer table.Flush()
+	fmt.Fprintln(table, "\nsuite\ttests\tcases passed\tskipped\texpected failures\texcluded\tproblems\t")
+	for _, s := range suites {
+		cases, count, problems := map[outcome]int{}, 0, 0
+		for _, t := range slices.DeleteFunc(slices.Clone(tests), func(t *test) bool { return t.suite != s }) {
+			count++
+			problems += len(t.problems)
+			for id, got := range t.outcomes {
+				if expected.outcomes[id] == exclude {
+					cases[exclude]++
+				} else if !hasSubtest(t.outcomes, id, "") && (got != fail || expected.allowsFailure(id)) {
+					cases[got]++
+				}
+			}
+		}
+		if count > 0 {
+			fmt.Fprintf(table, "%s\t%d\t%d\t%d\t%d\t%d\t%d\t\n", s.name, count, cases[pass], cases[skip], cases[fail], cases[exclude], problems)
+		}
+	}
+}
+
+func must[T any](value T, err error) T {
+	check(err)
+	return value
+}
+
+func check(err error) {
+	if err != nil {
+		log.Fatal(err)
+	}
+}

@@ -1,0 +1,162 @@
+// Package robustness runs the traffic and the validators of etcd's robustness suite against three members under faults.
+//
+// etcd's own entry points cannot be used: they need gofail, and read the committed history from etcd's write-ahead log.
+package robustness
+
+import (
+	"context"
+	"path/filepath"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest"
+
+	"go.etcd.io/etcd/tests/v3/framework"
+	"go.etcd.io/etcd/tests/v3/framework/e2e"
+	"go.etcd.io/etcd/tests/v3/robustness/client"
+	"go.etcd.io/etcd/tests/v3/robustness/failpoint"
+	"go.etcd.io/etcd/tests/v3/robustness/identity"
+	"go.etcd.io/etcd/tests/v3/robustness/report"
+	"go.etcd.io/etcd/tests/v3/robustness/traffic"
+	"go.etcd.io/etcd/tests/v3/robustness/validate"
+)
+
+const (
+	// Traffic runs for this long before each fault, and after the last one.
+	faultInterval = 2 * time.Second
+	// Longer than an election timeout, so that the paused leader is replaced.
+	pauseDuration        = 3 * time.Second
+	trafficTimeout       = 2 * time.Minute
+	linearizationTimeout = 2 * time.Minute
+)
+
+func TestMain(m *testing.M) { framework.E2eTestRunner.TestMain(m) }
+
+func TestEtcdPut(t *testing.T) {
+	run(t, traffic.EtcdPut, compacting(traffic.KeyValueHigh), killLeader, pauseLeader, killAny, replaceMember)
+}
+
+func TestEtcdPutDeleteLease(t *testing.T) {
+	run(t, traffic.EtcdPutDeleteLease, compacting(traffic.KeyValueMedium), killLeader, pauseLeader, killAny, replaceMember)
+}
+
+func TestKubernetes(t *testing.T) {
+	run(t, traffic.Kubernetes, compacting(traffic.KeyValueHigh), killLeader, pauseLeader, killAny, replaceMember)
+}
+
+func TestKubernetesCreateDelete(t *testing.T) {
+	run(t, traffic.KubernetesCreateDelete, compacting(traffic.KeyValueMedium), killLeader, pauseLeader, killAny, replaceMember)
+}
+
+// Without compaction: all watches are down at once, and must still see every revision afterwards.
+func TestClusterCrash(t *testing.T) {
+	profile := traffic.Profile{KeyValue: &traffic.KeyValueMedium, Watch: &traffic.WatchDefault}
+	run(t, traffic.EtcdPutDeleteLease, profile, killAll, killLeader, killAll)
+}
+
+func compacting(keyValue traffic.KeyValue) traffic.Profile {
+	return traffic.Profile{KeyValue: &keyValue, Watch: &traffic.WatchDefault, Compaction: &traffic.CompactionDefault}
+}
+
+// A fault returns when all members are running again.
+type fault func(context.Context, *testing.T, *e2e.EtcdProcessCluster)
+
+var killAny, replaceMember = upstream(failpoint.KillFailpoint), upstream(failpoint.MemberReplace)
+
+// upstream adapts those of etcd's failpoints that record no requests of their own.
+func upstream(point failpoint.Failpoint) fault {
+	return func(ctx context.Context, t *testing.T, cluster *e2e.EtcdProcessCluster) {
+		_, err := point.Inject(ctx, t, cluster.Cfg.Logger, cluster, time.Now(), identity.NewIDProvider())
+		require.NoError(t, err, point.Name())
+	}
+}
+
+func killLeader(ctx context.Context, t *testing.T, cluster *e2e.EtcdProcessCluster) {
+	leader := cluster.Procs[cluster.WaitLeader(t)]
+	require.NoError(t, leader.Kill())
+	require.NoError(t, leader.Wait(ctx))
+	require.NoError(t, leader.Start(ctx))
+}
+
+func pauseLeader(_ context.Context, t *testing.T, cluster *e2e.EtcdProcessCluster) {
+	leader := cluster.Procs[cluster.WaitLeader(t)]
+	require.NoError(t, leader.Pause())
+	time.Sleep(pauseDuration)
+	require.NoError(t, leader.Resume())
+}
+
+func killAll(ctx context.Context, t *testing.T, cluster *e2e.EtcdProcessCluster) {
+	require.NoError(t, cluster.Kill())
+	require.NoError(t, cluster.Wait(ctx))
+	require.NoError(t, cluster.Start(ctx))
+}
+
+func run(t *testing.T, requests traffic.Traffic, profile traffic.Profile, faults ...fault) {
+	// BeforeTest changes to a temporary directory.
+	resultDirectory, err := filepath.Abs(".")
+	require.NoError(t, err)
+	e2e.BeforeTest(t)
+	logger := zaptest.NewLogger(t, zaptest.Level(zap.InfoLevel))
+	// A short log makes members that were down catch up from a snapshot.
+	cluster, err := e2e.NewEtcdProcessCluster(t.Context(), t, e2e.WithClusterSize(3),
+		e2e.WithSnapshotCount(100), e2e.WithSnapshotCatchUpEntries(100), e2e.WithWatchProcessNotifyInterval(100*time.Millisecond))
+	require.NoError(t, err)
+	defer cluster.Close()
+	cluster.Cfg.Logger = logger
+
+	reports := record(t, cluster, requests, profile, faults)
+	assert.NoError(t, client.CheckEndOfTestHashKV(t.Context(), cluster))
+
+	history, err := committedHistory(reports)
+	require.NoError(t, err)
+	config := validate.Config{ExpectRevisionUnique: requests.ExpectUniqueRevision()}
+	result := validate.ValidateAndReturnVisualize(logger, config, reports, history, linearizationTimeout)
+	if !assert.NoError(t, result.Error()) && result.Linearization.Status == validate.Failure {
+		assert.NoError(t, result.Linearization.Visualize(logger, filepath.Join(resultDirectory, "history.html")))
+	}
+	// A validator that did not run reports no error.
+	assert.Equal(t, validate.Success, result.Watch.Status)
+	assert.Equal(t, validate.Success, result.Serializable.Status)
+}
+
+// record runs the traffic while the faults are injected, and returns what all clients saw.
+func record(t *testing.T, cluster *e2e.EtcdProcessCluster, requests traffic.Traffic, profile traffic.Profile, faults []fault) []report.ClientReport {
+	ctx, cancel := context.WithTimeout(t.Context(), trafficTimeout)
+	defer cancel()
+	start, ids, logger := time.Now(), identity.NewIDProvider(), cluster.Cfg.Logger
+	clients, watchers := client.NewSet(ids, start), client.NewSet(ids, start)
+	defer clients.Close()
+	defer watchers.Close()
+
+	lastRevision, watched := make(chan int64, 1), make(chan error, 1)
+	go func() {
+		watched <- client.CollectClusterWatchEvents(ctx, client.CollectClusterWatchEventsParam{
+			Lg: logger, Endpoints: cluster.EndpointsGRPC(), MaxRevisionChan: lastRevision, ClientSet: watchers,
+		})
+	}()
+	injected := make(chan report.FailpointInjection, 1)
+	go func() {
+		// If a fault fails, the closed channel ends the traffic.
+		defer close(injected)
+		time.Sleep(faultInterval)
+		first := time.Since(start)
+		for _, inject := range faults {
+			inject(ctx, t, cluster)
+			time.Sleep(faultInterval)
+		}
+		injected <- report.FailpointInjection{Start: first, End: time.Since(start) - faultInterval}
+	}()
+
+	lastRevision <- report.OperationsMaxRevision(traffic.SimulateTraffic(ctx, t, logger, cluster, profile, requests, injected, clients))
+	select {
+	case err := <-watched:
+		require.NoError(t, err)
+	case <-ctx.Done():
+		t.Fatal("the watch of a member did not reach the last revision")
+	}
+	return slices.Concat(clients.Reports(), watchers.Reports())
+}

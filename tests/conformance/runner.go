@@ -1,0 +1,162 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"fmt"
+	"log"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+)
+
+// etcd's root module has the sample configuration file that an e2e test starts with.
+const sampleModule = "go.etcd.io/etcd/v3@v3.7.3"
+
+// A test is a top-level test of a suite, and its result.
+type test struct {
+	suite suite
+	name  string
+	// The source directory of its package.
+	source string
+
+	// By id, of the test and its subtests.
+	outcomes map[string]outcome
+	// The process panicked, timed out or was killed, so subtests may be missing.
+	aborted  bool
+	took     time.Duration
+	problems []string
+}
+
+func (t *test) id() string { return t.suite.name + "/" + t.name }
+
+type runner struct {
+	bin, results, test2json, fixtures, sample string
+	// The prefix of a command that runs it in a new network namespace; empty if that is not permitted.
+	isolate []string
+}
+
+func newRunner() *runner {
+	var sample struct{ Dir string }
+	check(json.Unmarshal([]byte(goOutput(os.TempDir(), "mod", "download", "-json", sampleModule)), &sample))
+	r := &runner{
+		bin:       filepath.Join(*output, "bin"),
+		results:   filepath.Join(*output, "results"),
+		test2json: goOutput(etcdModule, "tool", "-n", "test2json"),
+		fixtures:  filepath.Join(goOutput(etcdModule, "list", "-f", "{{.Dir}}", "go.etcd.io/etcd/tests/v3/e2e"), "../fixtures"),
+		sample:    filepath.Join(sample.Dir, "etcd.conf.yml.sample"),
+		isolate:   isolation(),
+	}
+	if r.isolate == nil {
+		log.Print("network namespaces are not permitted, and the tests use fixed ports: running them one by one")
+		*jobs = 1
+	}
+	check(os.RemoveAll(r.results))
+	check(os.MkdirAll(r.bin, 0o755))
+	for name, target := range map[string]string{"etcd": *server, "etcdctl": *tools + "/etcdctl", "etcdutl": *tools + "/etcdutl"} {
+		_ = os.Remove(filepath.Join(r.bin, name))
+		check(os.Symlink(must(exec.LookPath(target)), filepath.Join(r.bin, name)))
+	}
+	return r
+}
+
+func isolation() []string {
+	for _, flags := range [][]string{{"--net"}, {"--net", "--map-root-user"}} {
+		prefix := slices.Concat([]string{"unshare"}, flags, []string{"sh", "-c", `ip link set lo up && exec "$@"`, "sh"})
+		if exec.Command(prefix[0], append(prefix[1:], "true")...).Run() == nil {
+			return prefix
+		}
+	}
+	return nil
+}
+
+func goOutput(directory string, arguments ...string) string {
+	command := exec.Command(*goCommand, arguments...)
+	command.Dir, command.Stderr = directory, os.Stderr
+	return strings.TrimSpace(string(must(command.Output())))
+}
+
+func (r *runner) binary(s suite) string { return filepath.Join(r.bin, s.name+".test") }
+
+// build compiles a suite and lists its tests.
+func (r *runner) build(s suite) (tests []*test) {
+	log.Printf("building %s", s.name)
+	goOutput(s.module, "test", "-c", "-tags=e2e", "-vet=off", "-ldflags=-s", "-o", r.binary(s), s.pkg)
+	source := goOutput(s.module, "list", "-f", "{{.Dir}}", s.pkg)
+	for name := range strings.FieldsSeq(string(must(exec.Command(r.binary(s), "-test.list=^Test").Output()))) {
+		tests = append(tests, &test{suite: s, name: name, source: source})
+	}
+	return tests
+}
+
+// run runs a test once, in a process of its own.
+func (r *runner) run(ctx context.Context, t *test) {
+	// The test binary prints its stacks at the timeout. This is for one that cannot.
+	ctx, cancel := context.WithTimeout(ctx, *timeout+10*time.Second)
+	defer cancel()
+	scratch := filepath.Join(r.results, t.id())
+	check(os.MkdirAll(scratch+"/tests/work", 0o755))
+	logFile := must(os.Create(scratch + ".log"))
+	defer logFile.Close()
+	// Not below scratch: the path of a Unix socket has at most 107 bytes.
+	temporary := must(os.MkdirTemp("", ""))
+	defer os.RemoveAll(temporary)
+
+	arguments := slices.Concat(r.isolate, []string{
+		r.binary(t.suite), "-test.run=^" + t.name + "$", "-test.v=test2json", "-test.parallel=4", fmt.Sprint("-test.timeout=", *timeout),
+	})
+	directory := t.source
+	if t.suite.module == etcdModule {
+		// These tests write into their directory, and read two paths relative to it.
+		directory = scratch + "/tests/work"
+		check(os.Symlink(r.fixtures, scratch+"/tests/fixtures"))
+		check(os.Symlink(r.sample, scratch+"/etcd.conf.yml.sample"))
+		arguments = append(arguments, "-bin-dir="+r.bin)
+	}
+	command := exec.CommandContext(ctx, arguments[0], arguments[1:]...)
+	command.Dir, command.Stdout, command.Stderr = directory, logFile, logFile
+	// Little is inherited: variables such as ETCD_NAME or http_proxy would change the tests.
+	command.Env = []string{"PATH=" + os.Getenv("PATH"), "TMPDIR=" + temporary, "CONFORMANCE_SERVER=" + r.bin + "/etcd"}
+	if debug := os.Getenv("EXPECT_DEBUG"); debug != "" {
+		command.Env = append(command.Env, "EXPECT_DEBUG="+debug)
+	}
+	command.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	start := time.Now()
+	check(command.Start())
+	err := command.Wait()
+	// Leftover servers of etcd's tests are not in this group, but get SIGHUP from their terminal.
+	_ = syscall.Kill(-command.Process.Pid, syscall.SIGKILL)
+
+	t.took = time.Since(start)
+	t.aborted = err != nil && command.ProcessState.ExitCode() != 1
+	t.outcomes = r.readOutcomes(t.suite, logFile.Name())
+	// Exit status 1 alone does not count. etcd's suites return it if a goroutine outlives the last test, and some tests do not
+	// wait for their server to exit.
+	if t.aborted || t.outcomes[t.id()] == "" {
+		t.outcomes[t.id()] = fail
+	}
+}
+
+func (r *runner) readOutcomes(s suite, logPath string) map[string]outcome {
+	convert := exec.Command(r.test2json)
+	convert.Stdin = bytes.NewReader(must(os.ReadFile(logPath)))
+	outcomes := map[string]outcome{}
+	for line := range bytes.Lines(must(convert.Output())) {
+		var event struct{ Action, Test string }
+		check(json.Unmarshal(line, &event))
+		switch id, action := s.name+"/"+event.Test, outcome(event.Action); {
+		case event.Test == "":
+		case action == "run":
+			// Until it finishes.
+			outcomes[id] = fail
+		case action == pass, action == fail, action == skip:
+			outcomes[id] = action
+		}
+	}
+	return outcomes
+}
