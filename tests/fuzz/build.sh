@@ -9,7 +9,7 @@ source .ci/scripts/environment.sh dev
 cd tests/fuzz
 # The same versions of libraries as in the server.
 cp ../../Cargo.lock .
-export RUSTFLAGS="--cfg fuzzing -Cdebug-assertions -Coverflow-checks -Ccodegen-units=1 \
+export RUSTFLAGS="--cfg fuzzing -Ccodegen-units=1 \
 -Cpasses=sancov-module \
 -Cllvm-args=-sanitizer-coverage-level=4 \
 -Cllvm-args=-sanitizer-coverage-inline-8bit-counters \
