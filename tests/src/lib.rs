@@ -35,16 +35,6 @@ pub mod script_runner;
 pub use client::Client;
 pub use cluster::Cluster;
 pub use member::{Member, MemberBuilder};
-pub use metastore_mutations::effort;
+pub use metastore_mutations::{effort, seed, seeds};
 pub use patience::{deadline, eventually, within};
 pub use programs::Program;
-
-/// The seed of a random test: from the environment variable `SEED` to replay, else fresh.
-///
-/// Tests print it when they fail.
-pub fn seed() -> u64 {
-    match std::env::var("SEED") {
-        Ok(text) => text.parse().unwrap_or_else(|_| panic!("SEED={text} is not a number")),
-        Err(_) => rand::random(),
-    }
-}

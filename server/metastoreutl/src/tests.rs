@@ -236,7 +236,7 @@ fn leases_of_a_followed_cluster_have_their_whole_time() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(8))]
+    #![proptest_config(metastore_mutations::proptest_config(8))]
 
     #[test]
     fn an_exported_store_is_imported_unchanged(steps in prop::collection::vec(step(), 1..80)) {

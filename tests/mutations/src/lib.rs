@@ -1,76 +1,46 @@
-//! Inputs that are almost right, for the tests of everything that reads what clients, people and disks
-//! give it: no such input may panic, hang or break what must hold for every input.
+//! Shared parts of random tests: their [`seeds()`], and [`mutated`] inputs.
 //!
-//! Fuzzing with coverage (`make fuzz`) needs the whole server built once more, with instrumentation.
-//! Mutations of real inputs find the nearest mistakes in a second of every test run;
-//! `METASTORE_TEST_EFFORT=300 cargo test --workspace --lib --test api mutated` looks longer, and `SEED=…` repeats.
+//! Mutated inputs are almost right. They test everything that reads what clients, people and disks give it: no such
+//! input may panic, hang or break what must hold for every input. Fuzzing with coverage (`make fuzz`) needs the whole
+//! server built once more, with instrumentation. Mutations find the nearest bugs in a second of every test run;
+//! `METASTORE_TEST_EFFORT=300 cargo test --workspace --lib --test api mutated` searches longer.
 
-use std::time::{Duration, Instant};
+mod seeds;
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
-/// Time for one kind of input, for an effort of 1.
-const SEARCH: Duration = Duration::from_millis(300);
+pub use seeds::{Seeds, effort, proptest_config, seed, seeds};
+
+/// Inputs of one kind, for an effort of 1.
+const INPUTS: u64 = 500;
 /// Changes to one input.
 const CHANGES_MAX: usize = 6;
 /// A mutated input does not grow beyond this.
 const BYTES_MAX: usize = 64 * 1024;
 
-/// Prints how to repeat a failure.
-struct Repeat<'a> {
-    seed: u64,
-    input: &'a [u8],
-}
+/// Prints the input of a check that panics.
+struct PrintOnPanic<'a>(&'a [u8]);
 
-impl Drop for Repeat<'_> {
+impl Drop for PrintOnPanic<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("SEED={} input: {}", self.seed, self.input.escape_ascii());
+            eprintln!("input: {}", self.0.escape_ascii());
         }
     }
 }
 
-/// How much random tests do: the environment variable `METASTORE_TEST_EFFORT`, default 1. They play so many times as
-/// many histories.
-///
-/// # Panics
-///
-/// When the variable is not a whole number above 0.
-pub fn effort() -> u64 {
-    let Ok(text) = std::env::var("METASTORE_TEST_EFFORT") else {
-        return 1;
-    };
-    match text.parse() {
-        Ok(effort) if effort > 0 => effort,
-        _ => panic!("METASTORE_TEST_EFFORT={text} is not a whole number above 0"),
-    }
-}
-
-/// Gives `check` mutated inputs for a while. `corpus` are right inputs, `words` what inputs are made of.
+/// Gives `check` mutated inputs. `corpus` are right inputs, `words` what inputs are made of.
 pub fn mutated(corpus: &[&[u8]], words: &[&[u8]], mut check: impl FnMut(&[u8])) {
     for input in corpus {
         check(input);
     }
-    if let Some(seed) = std::env::var("SEED").ok().and_then(|text| text.parse().ok()) {
+    for seed in seeds(INPUTS) {
         let input = mutate(&mut StdRng::seed_from_u64(seed), corpus, words);
-        let _repeat = Repeat { seed, input: &input };
-        return check(&input);
-    }
-    let limit = SEARCH.mul_f64(effort() as f64);
-    let started = Instant::now();
-    let first: u64 = rand::random();
-    let mut count = 0_u64;
-    while started.elapsed() < limit {
-        let seed = first.wrapping_add(count);
-        let input = mutate(&mut StdRng::seed_from_u64(seed), corpus, words);
-        let repeat = Repeat { seed, input: &input };
+        let _print = PrintOnPanic(&input);
         check(&input);
-        drop(repeat);
-        count += 1;
     }
-    eprintln!("{count} mutated inputs");
 }
 
 fn mutate(random: &mut StdRng, corpus: &[&[u8]], words: &[&[u8]]) -> Vec<u8> {

@@ -4,7 +4,7 @@
 //! The language of the scripts is described in `metastore_tests::script`.
 //!
 //! * `CASE=text` runs only the table lines whose name contains the text.
-//! * `SEED=n` replays a random script.
+//! * `SEED=n` starts the random scripts with that of this seed.
 //! * `SCRIPT=text` runs this one instead of random ones, to find out which of its steps matter.
 //! * `METASTORE_TEST_SUBJECT=etcd` compares etcd with etcd, which must give no difference.
 //! * `METASTORE_TEST_IN_FRONT=1` also asks a MetaStore that serves in front of another etcd.
@@ -13,12 +13,12 @@
 
 use std::fmt::Write as _;
 use std::io::Write as _;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use metastore_proto::etcdserverpb as pb;
 use metastore_tests::script_generator::random_script;
 use metastore_tests::script_runner::{Difference, Store, compare};
-use metastore_tests::{Member, MemberBuilder, Program, programs, seed};
+use metastore_tests::{Member, MemberBuilder, Program, programs, seeds};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
@@ -33,8 +33,10 @@ mod tables;
 
 /// Steps of one random script.
 const RANDOM_STEPS: usize = 60;
-/// How long random scripts run; `METASTORE_TEST_SECONDS` overrides it.
-const RANDOM_TIME: Duration = Duration::from_secs(40);
+/// Random scripts in one run, for an effort of 1.
+const RANDOM_SCRIPTS: u64 = 20;
+/// Seeds of scripts that once differed.
+const REGRESSIONS: &[u64] = &[661473519096471112, 15514599809643399690];
 /// A table or random run that takes longer has a store that hangs.
 const TEST_LIMIT: Duration = Duration::from_secs(400);
 /// Differences shown before a test gives up.
@@ -237,18 +239,11 @@ async fn limits_set_by_flags_are_etcds() {
 #[ignore = "needs programs of others"]
 async fn random_scripts_answer_as_etcd() {
     let given = std::env::var("SCRIPT");
-    let only_one = given.is_ok() || std::env::var("SEED").is_ok();
-    let time = std::env::var("METASTORE_TEST_SECONDS")
-        .ok()
-        .and_then(|text| text.parse().ok())
-        .map_or(RANDOM_TIME, Duration::from_secs);
-    let start = Instant::now();
     let mut stores = Stores::start(&[]).await;
     let mut report = String::new();
     let mut runs = 0;
     let mut differences = 0;
-    while start.elapsed() < time && differences < SHOWN_DIFFERENCES {
-        let seed = seed();
+    for seed in seeds(RANDOM_SCRIPTS).with_regressions(REGRESSIONS) {
         let script = given
             .clone()
             .unwrap_or_else(|_| random_script(&mut StdRng::seed_from_u64(seed), RANDOM_STEPS));
@@ -267,7 +262,7 @@ async fn random_scripts_answer_as_etcd() {
             let _ = writeln!(report, "\n== SEED={seed}\n{difference}");
             stores = Stores::start(&[]).await;
         }
-        if only_one {
+        if given.is_ok() || differences == SHOWN_DIFFERENCES {
             break;
         }
     }

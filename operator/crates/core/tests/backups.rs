@@ -114,7 +114,7 @@ fn end(purpose: &str, random: &mut StdRng) -> JobState {
 /// goes, and the artifact before it.
 #[test]
 fn each_backup_ends_and_leaves() {
-    for seed in 0..HISTORIES {
+    for seed in metastore_mutations::seeds(HISTORIES) {
         let mut random = StdRng::seed_from_u64(seed);
         let mut world = World {
             spec: spec(),

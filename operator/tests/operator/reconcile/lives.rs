@@ -314,12 +314,10 @@ async fn operators_that_die_after_each_call_carry_a_cluster_through_its_life() {
 }
 
 /// One operator dies, and the next one lives: for some of the calls of each chapter, to the API server and to members.
-/// `SEED=N` repeats a run.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_operator_that_dies_after_any_one_call_is_followed_by_one_that_goes_on() {
     let turns = TURNS.div_ceil(metastore_tests::effort());
     let turn = metastore_tests::seed() % turns;
-    println!("SEED={turn}");
     let mut page = Page::default();
     let mut calls = Vec::new();
     for chapter in LIFE {
@@ -369,9 +367,7 @@ async fn an_operator_that_dies_after_any_one_call_is_followed_by_one_that_goes_o
 /// The same life on an API server that is slow, restarts and refuses; nothing is lost, and it ends as it should.
 #[tokio::test]
 async fn an_api_server_in_bad_weather_loses_nothing() {
-    for _ in 0..metastore_tests::effort() {
-        let seed = metastore_tests::seed();
-        println!("SEED={seed}");
+    for seed in metastore_tests::seeds(1) {
         let stage = Page::default().open(Weather::bad(seed)).await;
         for chapter in LIFE {
             chapter.begin(&stage);

@@ -207,6 +207,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(metastore_mutations::proptest_config(256))]
+
         #[test]
         fn unions_agree_with_a_model_that_looks_at_every_piece(
             ranges in proptest::collection::vec(range(), 0..12),

@@ -130,7 +130,7 @@ fn files_of_other_kinds_are_named() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(16))]
+    #![proptest_config(metastore_mutations::proptest_config(16))]
 
     #[test]
     fn random_contents_are_read_back(

@@ -820,6 +820,8 @@ mod tests {
         }
 
         proptest! {
+            #![proptest_config(metastore_mutations::proptest_config(256))]
+
             #[test]
             fn no_lease_ends_early_and_every_one_ends(steps in prop::collection::vec(step(), 1..120)) {
                 let mut queue = ExpiryQueue::new(ExpiryOptions::default());

@@ -124,11 +124,7 @@ fn get_revisions_both_ways(engine: &dyn Engine, model: &Model, revisions: &[Revi
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig {
-        cases: 24,
-        failure_persistence: None,
-        ..ProptestConfig::default()
-    })]
+    #![proptest_config(metastore_mutations::proptest_config(24))]
 
     #[test]
     fn random_steps_give_what_the_model_gives(steps in vec(step(), 1..120)) {

@@ -6,7 +6,6 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use common::{counter, numbered_batch, numbered_model, open};
@@ -16,8 +15,6 @@ use metastore_store::engine::{Engine, Table};
 const DIRECTORY_VARIABLE: &str = "METASTORE_CRASH_DIRECTORY";
 /// How many batches it writes.
 const BATCHES_VARIABLE: &str = "METASTORE_CRASH_BATCHES";
-/// Replays a failed run.
-const SEED_VARIABLE: &str = "METASTORE_SEED";
 /// Times that the process is killed on one directory.
 const CRASHES: u64 = 6;
 
@@ -27,7 +24,7 @@ fn a_killed_process_leaves_whole_batches_in_all_tables() {
         let batches = std::env::var(BATCHES_VARIABLE).expect("set with the directory");
         write_until_abort(&PathBuf::from(directory), batches.parse().expect("a number"));
     }
-    let seed = seed();
+    let seed = metastore_mutations::seed();
     let directory = tempfile::tempdir().expect("a temporary directory");
     let directory = directory.path().join("db");
     let mut durable = 0;
@@ -39,12 +36,12 @@ fn a_killed_process_leaves_whole_batches_in_all_tables() {
         eprintln!("crash {crash}: {batches} batches written, {flushed} flushed, {found} found");
         assert!(
             found >= flushed.max(durable),
-            "{SEED_VARIABLE}={seed}: batch {flushed} was flushed and {durable} found before, now {found}"
+            "batch {flushed} was flushed and {durable} found before, now {found}"
         );
         numbered_model(found).assert_equals(&engine);
         durable = found;
     }
-    assert!(durable > 0, "{SEED_VARIABLE}={seed}: nothing survived, so nothing was tested");
+    assert!(durable > 0, "nothing survived, so nothing was tested");
 }
 
 /// Starts this binary again as the writer; gives the last batch that it reported as flushed.
@@ -148,16 +145,6 @@ fn row_counter(engine: &dyn Engine) -> i64 {
 
 fn decode_counter(row: Option<Bytes>) -> i64 {
     row.map_or(0, |row| i64::from_be_bytes(row.as_ref().try_into().expect("eight bytes")))
-}
-
-fn seed() -> u64 {
-    match std::env::var(SEED_VARIABLE) {
-        Ok(seed) => seed.parse().expect("a number"),
-        Err(_) => {
-            SystemTime::now().duration_since(UNIX_EPOCH).expect("the clock is past 1970").as_nanos()
-                as u64
-        }
-    }
 }
 
 /// SplitMix64: the `index`th number of the sequence of `seed`.

@@ -4,17 +4,16 @@ mod common;
 
 use std::sync::Arc;
 
+use metastore_mutations::{seed, seeds};
 use metastore_store::reference_model::{
     Shape, check_engine, check_old_reads, check_read_before_publication, check_wrong_key_counts,
-    fresh_seed,
 };
 
 fn check(shape: Shape, runs: u64, steps: usize) {
-    let seed = fresh_seed();
-    for run in 0..runs {
+    for seed in seeds(runs) {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let engine = Arc::new(common::open(directory.path()));
-        check_engine(engine, seed.wrapping_add(run), shape, steps);
+        check_engine(engine, seed, shape, steps);
     }
 }
 
@@ -43,5 +42,5 @@ fn wrong_numbers_of_keys_are_counted_anew() {
 #[test]
 fn old_revisions_of_a_long_history_are_read_right() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    check_old_reads(Arc::new(common::open(directory.path())), fresh_seed());
+    check_old_reads(Arc::new(common::open(directory.path())), seed());
 }

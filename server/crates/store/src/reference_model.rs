@@ -28,7 +28,6 @@ use crate::response::{CommandResponse, CommandResult};
 
 pub use check_engine::{
     check_engine, check_old_reads, check_read_before_publication, check_wrong_key_counts,
-    fresh_seed,
 };
 pub use random_commands::{RandomCommands, Shape};
 

@@ -8,7 +8,7 @@ use metastore_proto::internal::command::Request;
 use metastore_proto::internal::{Command, Followed};
 use metastore_proto::mvccpb::Event;
 use metastore_proto::mvccpb::event::EventType;
-use metastore_store::reference_model::{RandomCommands, Shape, fresh_seed};
+use metastore_store::reference_model::{RandomCommands, Shape};
 use metastore_store::{
     Applier, Committed, FollowError, LeaseChange, MemoryEngine, Reader, StoreOptions, open,
 };
@@ -47,10 +47,8 @@ fn told(committed: &Committed) -> Followed {
 
 #[test]
 fn a_copy_has_the_same_history_at_every_revision() {
-    let seed = fresh_seed();
-    eprintln!("METASTORE_STORE_SEED={seed}");
-    for run in 0..20 {
-        let mut random = RandomCommands::new(seed.wrapping_add(run), Shape::Narrow);
+    for seed in metastore_mutations::seeds(20) {
+        let mut random = RandomCommands::new(seed, Shape::Narrow);
         let (mut source, source_reader) = empty();
         let (mut copy, copy_reader) = empty();
         for _ in 0..300 {

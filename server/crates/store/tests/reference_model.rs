@@ -3,17 +3,16 @@
 
 use std::sync::Arc;
 
+use metastore_mutations::{seed, seeds};
 use metastore_store::MemoryEngine;
 use metastore_store::reference_model::{
     Shape, check_engine, check_old_reads, check_read_before_publication, check_wrong_key_counts,
-    fresh_seed,
 };
 
 fn check(shape: Shape, runs: u64, steps: usize) {
-    let seed = fresh_seed();
-    for run in 0..runs {
+    for seed in seeds(runs).with_regressions(&[10574899296831887561]) {
         let engine = Arc::new(MemoryEngine::new());
-        check_engine(engine, seed.wrapping_add(run), shape, steps);
+        check_engine(engine, seed, shape, steps);
     }
 }
 
@@ -44,5 +43,5 @@ fn wrong_numbers_of_keys_are_counted_anew() {
 
 #[test]
 fn old_revisions_of_a_long_history_are_read_right() {
-    check_old_reads(Arc::new(MemoryEngine::new()), fresh_seed());
+    check_old_reads(Arc::new(MemoryEngine::new()), seed());
 }

@@ -178,6 +178,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(metastore_mutations::proptest_config(256))]
+
         #[test]
         fn finds_exactly_the_ranges_that_hold_the_key(
             ranges in prop::collection::vec((range(), any::<bool>()), 0..40),

@@ -1,15 +1,12 @@
 //! Random clients, changes, compactions and interleavings against the nine guarantees of a watch:
 //! ordered, unique, atomic, reliable, resumable, bookmarkable, and right in previous values,
 //! creations and filters.
-//!
-//! `WATCH_SEED=<n>` repeats one run; `WATCH_RUNS=<n>` makes more of them.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod fixture;
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
-use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -568,35 +565,13 @@ fn mod_revision(event: &Event) -> i64 {
     event.kv.as_ref().unwrap().decode().unwrap().mod_revision
 }
 
-struct ReplayHint(u64);
-
-impl Drop for ReplayHint {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            eprintln!("WATCH_SEED={} cargo test -p metastore-watch --test simulation", self.0);
-        }
-    }
-}
-
-fn run(seed: u64) {
-    let _hint = ReplayHint(seed);
-    let mut simulation = Simulation::new(seed);
-    for _ in 0..STEPS {
-        simulation.step();
-    }
-    simulation.finish();
-}
-
 #[test]
 fn watches_keep_their_guarantees() {
-    let number = |name| std::env::var(name).ok().map(|it| it.parse::<u64>().unwrap());
-    match number("WATCH_SEED") {
-        Some(seed) => run(seed),
-        None => {
-            let first = RandomState::new().hash_one("seed");
-            for offset in 0..number("WATCH_RUNS").unwrap_or(RUNS) {
-                run(first.wrapping_add(offset));
-            }
+    for seed in metastore_mutations::seeds(RUNS) {
+        let mut simulation = Simulation::new(seed);
+        for _ in 0..STEPS {
+            simulation.step();
         }
+        simulation.finish();
     }
 }

@@ -1,6 +1,7 @@
 //! Responses of a member that has lost the other ones.
 
 use std::collections::BTreeMap;
+use std::time::Instant;
 
 use futures::StreamExt;
 use futures::future::{BoxFuture, FutureExt, join_all};

@@ -39,7 +39,6 @@ async fn change(setup: &Setup, random: &mut StdRng, leases: &mut Vec<i64>) {
 /// Exports random revisions of a random history with leases, compactions, joined files and several snapshots.
 async fn exports_are_the_history(program: Program, utility: &Path, restores_on: Program) {
     let seed = metastore_tests::seed();
-    println!("SEED={seed}");
     let mut random = StdRng::seed_from_u64(seed);
     let setup = Setup::of(MemberBuilder::new(program).start().await);
     let mut leases = Vec::new();

@@ -155,7 +155,6 @@ async fn compacted_keys_come_back_from_an_encrypted_history() {
 async fn two_keepers_and_a_bucket_that_are_killed_at_random_leave_no_hole() {
     within(async {
         let seed = metastore_tests::seed();
-        println!("SEED={seed}");
         let mut random = StdRng::seed_from_u64(seed);
         let mut setup = Setup::new().await;
         let flags = ["--join-interval=1s"];

@@ -84,7 +84,6 @@ impl Setup {
 async fn previous_values_are_the_member_s_while_the_cache_fills_serves_and_overflows() {
     within(async {
         let seed = metastore_tests::seed();
-        println!("SEED={seed}");
         let mut random = StdRng::seed_from_u64(seed);
         let setup = Setup::new().await;
         for first in (0..KEYS).step_by(100) {

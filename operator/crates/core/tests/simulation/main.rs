@@ -4,8 +4,6 @@
 //! StatefulSet, people change the spec, and the operator dies in the middle of an action. Whatever happens:
 //! a quorum is never given up, a cluster is formed once, the volume of a current member is never deleted;
 //! and when nothing fails any more, the wanted state is reached.
-//!
-//! A failure prints its seed: `SEED=… cargo test -p metastore-operator-core --test simulation`.
 
 #![allow(clippy::unwrap_used, reason = "in a test an unwrap is an assertion")]
 
@@ -98,15 +96,8 @@ fn fail(world: &mut World, random: &mut StdRng) {
     }
 }
 
-/// Runs a history for a seed of the environment, or for many.
 fn for_each_seed(histories: u64, history: impl Fn(u64)) {
-    if let Ok(seed) = std::env::var("SEED") {
-        history(seed.parse().expect("SEED is a number"));
-        return;
-    }
-    for seed in 0..histories * metastore_mutations::effort() {
-        history(seed);
-    }
+    metastore_mutations::seeds(histories).with_regressions(&[57]).for_each(history);
 }
 
 #[test]

@@ -233,7 +233,7 @@ async fn agreed_leader(members: &BTreeMap<u64, (Consensus, Arc<Toy>)>) -> u64 {
 /// Three members at this distance from each other elect a leader, and have the same one twenty seconds later. Meanwhile,
 /// each write and each linearizable read takes little more than the round trip.
 async fn assert_steady(latency: Duration, heartbeat: Duration, election: Duration) {
-    let seed = rand::random();
+    let seed = metastore_mutations::seed();
     let directory = tempfile::tempdir().unwrap();
     let pipes = Arc::new(Pipes { latency, ..Pipes::default() });
     let options = ConsensusOptions {
@@ -293,7 +293,7 @@ async fn timers_that_fit_the_round_trip_keep_the_leader() {
 #[tokio::test(start_paused = true)]
 async fn a_leader_far_from_the_others_takes_writes_after_a_silence() {
     for round_trip in [450, 600, 800].map(Duration::from_millis) {
-        let seed = rand::random();
+        let seed = metastore_mutations::seed();
         let directory = tempfile::tempdir().unwrap();
         let pipes = Arc::new(Pipes { latency: round_trip / 2, ..Pipes::default() });
         let members = start_three(directory.path(), &pipes, &Arc::default(), seed).await;
@@ -383,7 +383,7 @@ async fn outage(seed: u64, is_refusing: bool, latency: Duration) -> Duration {
 /// before two, and later only when votes were split.
 #[tokio::test(start_paused = true)]
 async fn a_dead_leader_is_replaced_after_few_election_timeouts() {
-    let seed = rand::random();
+    let seed = metastore_mutations::seed();
     let outage = outage(seed, false, Duration::ZERO).await;
     assert!(
         (Duration::from_millis(900)..Duration::from_millis(6000)).contains(&outage),
@@ -405,7 +405,7 @@ async fn the_first_failover_after_a_start_takes_one_election_timeout() {
 #[tokio::test(start_paused = true)]
 async fn a_leader_whose_process_has_ended_is_replaced_at_once() {
     for round_trip in [0, 40, 120].map(Duration::from_millis) {
-        let seed = rand::random();
+        let seed = metastore_mutations::seed();
         let outage = outage(seed, true, round_trip / 2).await;
         // A look, a request, a vote and a heartbeat, and each of the last three may need a new connection.
         let limit = Duration::from_millis(100) + 10 * round_trip;
@@ -419,7 +419,7 @@ async fn a_leader_whose_process_has_ended_is_replaced_at_once() {
 /// Its connections end one by one, as on followers whose disks stand still, and its address has no listener.
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_still_has_a_connection_stays() {
-    let seed = rand::random();
+    let seed = metastore_mutations::seed();
     let directory = tempfile::tempdir().unwrap();
     let (pipes, network) = (Arc::<Pipes>::default(), Arc::default());
     let members = start_three(directory.path(), &pipes, &network, seed).await;
@@ -449,7 +449,7 @@ async fn a_leader_that_still_has_a_connection_stays() {
 /// As when the leader's virtual machine moves to another host.
 #[tokio::test(start_paused = true)]
 async fn silence_for_less_than_the_election_timeout_costs_no_leader() {
-    let seed = rand::random();
+    let seed = metastore_mutations::seed();
     let directory = tempfile::tempdir().unwrap();
     let (pipes, network) = (Arc::<Pipes>::default(), Arc::default());
     let members = start_three(directory.path(), &pipes, &network, seed).await;
@@ -468,7 +468,7 @@ async fn silence_for_less_than_the_election_timeout_costs_no_leader() {
 /// A leader that sends and does not receive is replaced by one of its followers.
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_hears_no_answer_is_replaced() {
-    let seed = rand::random();
+    let seed = metastore_mutations::seed();
     let directory = tempfile::tempdir().unwrap();
     let (pipes, network) = (Arc::<Pipes>::default(), Arc::default());
     let members = start_three(directory.path(), &pipes, &network, seed).await;
@@ -533,7 +533,7 @@ async fn start_settled(
 async fn a_large_write_takes_as_long_as_its_bytes_on_a_slow_link() {
     const BYTES: usize = 1_400_000;
     for bytes_per_second in [2_000_000, 200_000] {
-        let seed = rand::random();
+        let seed = metastore_mutations::seed();
         let directory = tempfile::tempdir().unwrap();
         let pipes = Arc::<Pipes>::default();
         let options = ConsensusOptions::new(CLUSTER, 0);
@@ -556,7 +556,7 @@ async fn a_large_write_takes_as_long_as_its_bytes_on_a_slow_link() {
 #[tokio::test(start_paused = true)]
 async fn a_short_call_does_not_wait_for_long_ones() {
     const LONG_CALLS: usize = 20;
-    let seed = rand::random();
+    let seed = metastore_mutations::seed();
     let directory = tempfile::tempdir().unwrap();
     let pipes = Arc::<Pipes>::default();
     let options = ConsensusOptions::new(CLUSTER, 0);
@@ -594,7 +594,7 @@ fn write_always(consensus: &Consensus) -> tokio::task::JoinHandle<()> {
 /// The log is shortened after every forty entries, and the snapshot takes six seconds on its way.
 #[tokio::test(start_paused = true)]
 async fn a_member_that_needs_a_snapshot_gets_one_while_clients_write() {
-    let seed = rand::random();
+    let seed = metastore_mutations::seed();
     let directory = tempfile::tempdir().unwrap();
     let pipes = Arc::<Pipes>::default();
     let options = ConsensusOptions {
@@ -629,7 +629,7 @@ async fn a_member_that_needs_a_snapshot_gets_one_while_clients_write() {
 /// The member that needs it is needed for the quorum.
 #[tokio::test(start_paused = true)]
 async fn a_snapshot_whose_sender_is_lost_does_not_keep_out_the_next_one() {
-    let seed = rand::random();
+    let seed = metastore_mutations::seed();
     let directory = tempfile::tempdir().unwrap();
     let pipes = Arc::<Pipes>::default();
     let options = ConsensusOptions {
@@ -672,7 +672,7 @@ async fn a_snapshot_whose_sender_is_lost_does_not_keep_out_the_next_one() {
 #[tokio::test(start_paused = true)]
 async fn the_log_does_not_grow_for_a_follower_that_never_catches_up() {
     const LOG_BYTES_MAX: u64 = 1 << 20;
-    let seed = rand::random();
+    let seed = metastore_mutations::seed();
     let directory = tempfile::tempdir().unwrap();
     let pipes = Arc::<Pipes>::default();
     let options =
@@ -697,7 +697,7 @@ async fn the_log_does_not_grow_for_a_follower_that_never_catches_up() {
 
 #[tokio::test(start_paused = true)]
 async fn a_transfer_that_fails_does_not_hold_up_writes() {
-    let seed = rand::random();
+    let seed = metastore_mutations::seed();
     let directory = tempfile::tempdir().unwrap();
     let pipes = Arc::<Pipes>::default();
     let options = ConsensusOptions::new(CLUSTER, 0);
@@ -719,7 +719,7 @@ async fn a_transfer_that_fails_does_not_hold_up_writes() {
 /// A firewall rejects what comes from one follower, and ends its connections. The leader makes new ones.
 #[tokio::test(start_paused = true)]
 async fn a_false_alarm_about_the_leader_leaves_no_impatient_follower() {
-    let seed = rand::random();
+    let seed = metastore_mutations::seed();
     let directory = tempfile::tempdir().unwrap();
     let pipes = Arc::<Pipes>::default();
     let options = ConsensusOptions::new(CLUSTER, 0);
@@ -749,7 +749,7 @@ const AT_ONCE: Duration = Duration::from_millis(5);
 
 #[tokio::test(start_paused = true)]
 async fn followers_apply_and_read_at_once_and_not_with_the_next_heartbeat() {
-    let seed = rand::random();
+    let seed = metastore_mutations::seed();
     let directory = tempfile::tempdir().unwrap();
     let (pipes, network) = (Arc::default(), Arc::default());
     let members = start_three(directory.path(), &pipes, &network, seed).await;

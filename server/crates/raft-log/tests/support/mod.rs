@@ -20,23 +20,10 @@ pub fn log_directory() -> &'static Path {
     Path::new("/member/log")
 }
 
-/// Runs a test with fresh seeds, or with the one of RAFT_LOG_SEED; a failure prints its seed.
+/// Runs a test once for each of `count` seeds.
 pub fn with_seeds(count: u64, test: impl Fn(&mut StdRng)) {
-    let run = |seed: u64| {
-        struct Print(u64);
-        impl Drop for Print {
-            fn drop(&mut self) {
-                if std::thread::panicking() {
-                    eprintln!("replay with RAFT_LOG_SEED={}", self.0);
-                }
-            }
-        }
-        let _print = Print(seed);
+    for seed in metastore_mutations::seeds(count) {
         test(&mut StdRng::seed_from_u64(seed));
-    };
-    match std::env::var("RAFT_LOG_SEED") {
-        Ok(seed) => run(seed.parse().unwrap()),
-        Err(_) => (0..count).for_each(|_| run(rand::random())),
     }
 }
 

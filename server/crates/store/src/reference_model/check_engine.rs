@@ -1,6 +1,5 @@
 //! Runs random commands and reads on an engine and on the model, and compares everything.
 
-use std::hash::{BuildHasher, RandomState};
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
@@ -19,26 +18,15 @@ use crate::response::{Committed, RevisionEvents};
 use crate::{Applier, ReadError, Reader};
 use crate::{StoreOptions, open};
 
-/// Environment variable with the seed of a run that is to be repeated.
-const SEED_VARIABLE: &str = "METASTORE_STORE_SEED";
 /// Commands of one commit.
 const BATCH_COMMANDS_MAX: u64 = 6;
-
-/// The seed in `METASTORE_STORE_SEED`, or a new one.
-pub fn fresh_seed() -> u64 {
-    match std::env::var(SEED_VARIABLE) {
-        Ok(seed) => seed.parse().expect("the seed is a number"),
-        Err(_) => RandomState::new().hash_one(std::process::id()),
-    }
-}
 
 /// Runs `steps` rounds of random commands and reads on an empty engine and on the model, and
 /// compares every response, every event, the leases, HashKV, and the state after opening it again.
 ///
 /// # Panics
-/// At the first difference. The seed is printed.
+/// At the first difference.
 pub fn check_engine(engine: SharedEngine, seed: u64, shape: Shape, steps: usize) {
-    let _print_seed = PrintSeed(seed);
     let mut random = RandomCommands::new(seed, shape);
     // A cache that is sometimes too small, sometimes off.
     let options = StoreOptions {
@@ -152,7 +140,6 @@ pub fn check_wrong_key_counts(engine: SharedEngine) {
 /// # Panics
 /// At the first wrong response.
 pub fn check_old_reads(engine: SharedEngine, seed: u64) {
-    let _print_seed = PrintSeed(seed);
     let mut random = RandomCommands::new(seed, Shape::Narrow);
     let (mut applier, reader) = open(engine.clone(), StoreOptions::default()).expect("it is empty");
     // The revision of the pair that is live at each revision; 0: none.
@@ -229,17 +216,6 @@ fn put(key: impl Into<Bytes>, value: &'static str) -> Request {
 
 fn delete(key: impl Into<Bytes>) -> Request {
     Request::DeleteRange(DeleteRangeRequest { key: key.into(), ..DeleteRangeRequest::default() })
-}
-
-/// Prints how to repeat a run that fails.
-struct PrintSeed(u64);
-
-impl Drop for PrintSeed {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            eprintln!("repeat with {SEED_VARIABLE}={}", self.0);
-        }
-    }
 }
 
 struct Run {

@@ -1,0 +1,116 @@
+//! The seeds of all random tests.
+//!
+//! They are fixed, so that two runs of the same code test the same cases. `SEED=N` selects other ones, and a test that
+//! fails prints the `SEED=N` that starts with the failing case.
+
+use proptest::test_runner::{Config, RngSeed};
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+
+const DEFAULT_SEED: u64 = 1;
+
+fn number_in(variable: &str) -> Option<u64> {
+    let text = std::env::var(variable).ok().filter(|text| !text.is_empty())?;
+    Some(text.parse().unwrap_or_else(|_| panic!("{variable}={text} is not a whole number")))
+}
+
+fn first_seed() -> u64 {
+    number_in("SEED").unwrap_or(DEFAULT_SEED)
+}
+
+/// Returns the factor for the number of cases of a random test: `METASTORE_TEST_EFFORT`, default 1.
+///
+/// # Panics
+///
+/// When the variable is not a whole number above 0.
+pub fn effort() -> u64 {
+    let effort = number_in("METASTORE_TEST_EFFORT").unwrap_or(1);
+    assert!(effort > 0, "METASTORE_TEST_EFFORT must be above 0");
+    effort
+}
+
+/// Returns the seed of a test with one random case, and prints it. The test harness shows that if the test fails.
+///
+/// # Panics
+///
+/// When `SEED` is not a whole number.
+pub fn seed() -> u64 {
+    let seed = first_seed();
+    println!("SEED={seed}");
+    seed
+}
+
+/// Returns `count` times [`effort`] seeds for a `for` loop. If its body panics, the current seed is printed.
+pub fn seeds(count: u64) -> Seeds {
+    Seeds::new(first_seed(), count * effort())
+}
+
+/// Returns the configuration of a `proptest!` with `cases` times [`effort`] cases.
+pub fn proptest_config(cases: u32) -> Config {
+    Config {
+        cases: cases.saturating_mul(u32::try_from(effort()).unwrap_or(u32::MAX)),
+        rng_seed: RngSeed::Fixed(seed()),
+        // The seed replays a failure. A file would make the next run differ from this one.
+        failure_persistence: None,
+        ..Config::default()
+    }
+}
+
+/// The iterator of [`seeds`].
+#[derive(Debug)]
+pub struct Seeds {
+    next: u64,
+    remaining: u64,
+    regressions: std::slice::Iter<'static, u64>,
+    current: Option<u64>,
+}
+
+impl Seeds {
+    fn new(first: u64, count: u64) -> Self {
+        Self { next: first, remaining: count, regressions: [].iter(), current: None }
+    }
+
+    /// Appends seeds that once failed.
+    pub fn with_regressions(mut self, seeds: &'static [u64]) -> Self {
+        self.regressions = seeds.iter();
+        self
+    }
+}
+
+impl Iterator for Seeds {
+    type Item = u64;
+
+    fn next(&mut self) -> Option<u64> {
+        self.current = if self.remaining == 0 {
+            self.regressions.next().copied()
+        } else {
+            self.remaining -= 1;
+            // Not `next + 1`: runs with neighbouring values of `SEED` would share most cases.
+            let following = StdRng::seed_from_u64(self.next).random();
+            Some(std::mem::replace(&mut self.next, following))
+        };
+        self.current
+    }
+}
+
+impl Drop for Seeds {
+    fn drop(&mut self) {
+        if let Some(seed) = self.current.filter(|_| std::thread::panicking()) {
+            eprintln!("replay with SEED={seed}");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_run_starts_with_its_seed_and_shares_only_regressions_with_its_neighbour() {
+        let run = |first| Seeds::new(first, 100).with_regressions(&[57]).collect::<Vec<_>>();
+        let (one, two) = (run(1), run(2));
+        assert_eq!(one, run(1));
+        assert_eq!((one[0], two[0], one.len()), (1, 2, 101));
+        assert_eq!(one.iter().filter(|seed| two.contains(seed)).collect::<Vec<_>>(), [&57]);
+    }
+}
