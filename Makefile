@@ -7,9 +7,9 @@ SHELL := bash
 
 ENVIRONMENT := source .ci/scripts/environment.sh
 
-# The tests start our programs, and cargo does not build one package's program for another's tests. The whole
-# workspace at once: a selection of packages has other features, and all dependencies would be built twice.
+# The whole workspace at once: a selection of packages has other features, and all dependencies would be built twice.
 BUILD_TESTS := cargo build --workspace --bins --tests
+TEST := cargo test --workspace --no-fail-fast
 
 .PHONY: help
 help: ## show the targets
@@ -36,16 +36,13 @@ run-cluster: ## start three members on ports 2379, 2389 and 2399
 	@.ci/scripts/run.sh 3
 
 .PHONY: test
-test: ## run the tests that need no program of others
-	@.ci/scripts/test.sh own $(if $(CI)$(filter test-all,$(MAKECMDGOALS)),--install)
+test: ## run the tests that need no external tools; SEED=N selects other random cases
+	@$(ENVIRONMENT); $(TEST)
 
+# Without --ignored, the tests with object stores are only compiled: `make e2e-object-stores` runs them.
 .PHONY: test-all
 test-all: test ## then those beside etcd, with clients in other languages, a browser and helm
-	@.ci/scripts/test.sh others
-
-.PHONY: test-again
-test-again: ## run the tests with these texts in their names: TESTS="disk:: lease::"
-	@.ci/scripts/test.sh again $(TESTS)
+	@$(ENVIRONMENT); tests/tools/install-all.sh >/dev/null; $(TEST) --test members --test charts -- --ignored; $(TEST) --test object_stores
 
 .PHONY: check
 check: ## format, lints of Rust and shell, licences and dependencies; writes nothing
@@ -56,8 +53,8 @@ fix: ## format, apply lints' suggestions, write the generated pages
 	@$(ENVIRONMENT); .ci/scripts/fix.sh
 
 .PHONY: soak
-soak: ## the tests that start members, again and again: ROUNDS=20
-	@$(ENVIRONMENT); $(BUILD_TESTS); for round in $$(seq $${ROUNDS:-20}); do echo "round $$round"; cargo test --workspace --test members -- --include-ignored; done
+soak: ## all tests again and again, each round with a fresh seed: ROUNDS=20
+	@for round in $$(seq $${ROUNDS:-20}); do export SEED=$$RANDOM$$RANDOM; echo "round $$round: SEED=$$SEED"; $(MAKE) test-all; done
 
 .PHONY: simulate
 simulate: ## simulate clusters with fresh seeds: DURATION=10m or SEEDS=2000; SEED=N replays one; PROFILE=dev builds sooner

@@ -5,7 +5,6 @@
 set -euo pipefail
 
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
-export METASTORE_TEST_PATIENCE=${METASTORE_TEST_PATIENCE:-3}
 say() { echo "history: $*" >&2; }
 
 # older_etcd VERSION: builds it once, and prints its path.

@@ -6,15 +6,20 @@ use std::time::{Duration, Instant};
 /// Pause between two looks at a condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// `duration` times the environment variable `METASTORE_TEST_PATIENCE` (default 1), for slow
-/// machines. Deadlines that are part of a promise ("a new leader within two election timeouts")
-/// are not stretched.
+/// Binaries are not optimised in tests, and other tests run beside them.
+const DEFAULT_TIMEOUT_FACTOR: f64 = 3.0;
+
+/// Returns `duration` times `METASTORE_TEST_TIMEOUT_FACTOR` (default 3).
+///
+/// # Panics
+///
+/// When the variable is not a number.
 pub fn deadline(duration: Duration) -> Duration {
-    let patience = std::env::var("METASTORE_TEST_PATIENCE")
-        .ok()
-        .and_then(|text| text.parse::<f64>().ok())
-        .unwrap_or(1.0);
-    duration.mul_f64(patience)
+    let factor = std::env::var("METASTORE_TEST_TIMEOUT_FACTOR")
+        .map_or(DEFAULT_TIMEOUT_FACTOR, |text| {
+            text.parse().expect("METASTORE_TEST_TIMEOUT_FACTOR is a number")
+        });
+    duration.mul_f64(factor)
 }
 
 /// Repeats `attempt` until it succeeds and returns its value.

@@ -132,66 +132,57 @@ fn installed_by(script: &str) -> PathBuf {
     PathBuf::from(text.lines().last().expect("the script prints the folder last"))
 }
 
-/// `target/<profile>/metastore`, next to the test executable that runs.
-///
-/// Cargo does not build another package's program for a test, so `make test` runs
-/// `cargo build -p metastore-server --bins` first. Without the program the tests fail with this
-/// advice; with one that is older than its sources they go on and warn, because a stale program
-/// is what one wants when a comparison is under way. `METASTORE_BIN` names another program.
+/// `target/<profile>/metastore`, or the binary that `METASTORE_BIN` names. Our other binaries are beside it.
 fn metastore() -> &'static Path {
-    static PROGRAM: OnceLock<PathBuf> = OnceLock::new();
-    PROGRAM.get_or_init(|| {
-        if let Ok(path) = std::env::var("METASTORE_BIN") {
-            return PathBuf::from(path);
+    static PROGRAM: OnceLock<Result<PathBuf, String>> = OnceLock::new();
+    let find = || {
+        if let Some(path) = std::env::var_os("METASTORE_BIN") {
+            return Ok(path.into());
         }
         let test = std::env::current_exe().expect("the running test has a path");
-        // target/<profile>/deps/<test>
-        let profile =
-            test.ancestors().nth(2).expect("test executables live in target/<profile>/deps");
-        let program = profile.join("metastore");
-        assert!(
-            program.is_file(),
-            "{} does not exist: run `cargo build -p metastore-server --bins` (or `make test`, \
-             which does), or set METASTORE_BIN",
-            program.display()
-        );
-        if let Some(newer) = first_source_newer_than(&program) {
-            eprintln!(
-                "WARNING: {} is older than {newer}: the tests examine an old program; run \
-                 `cargo build -p metastore-server --bins`",
-                program.display()
-            );
-        }
-        program
-    })
+        let directory = test.ancestors().nth(2).expect("tests are in target/<profile>/deps");
+        build_binaries(directory)?;
+        Ok(directory.join("metastore"))
+    };
+    PROGRAM.get_or_init(find).as_ref().unwrap_or_else(|error| panic!("{error}"))
 }
 
-/// `target/<profile>/metastorectl`, next to the test executable that runs.
-///
-/// # Panics
-/// When it was not built: `cargo build -p metastorectl`, which `make test` does.
+/// `metastorectl`, beside the server.
 pub fn metastorectl() -> PathBuf {
-    let program = metastore().with_file_name("metastorectl");
-    assert!(
-        program.is_file(),
-        "{} does not exist: run `cargo build -p metastorectl` (or `make test`, which does)",
-        program.display()
-    );
-    program
+    metastore().with_file_name("metastorectl")
 }
 
-/// Reads cargo's dependency file beside the program.
-fn first_source_newer_than(program: &Path) -> Option<String> {
-    let built = program.metadata().ok()?.modified().ok()?;
-    let sources = std::fs::read_to_string(program.with_extension("d")).ok()?;
-    let (_, sources) = sources.split_once(": ")?;
-    sources
-        .split_whitespace()
-        .find(|source| {
-            Path::new(source)
-                .metadata()
-                .and_then(|data| data.modified())
-                .is_ok_and(|changed| changed > built)
-        })
-        .map(str::to_owned)
+/// Brings the binaries in `target/<profile>` up to date, if cargo runs this test.
+///
+/// After `cargo test --workspace` there is nothing to do. But with a selection such as `--test members`, cargo does not
+/// build the binaries of other packages, and the test would run old ones.
+fn build_binaries(directory: &Path) -> Result<(), String> {
+    let Some(cargo) = std::env::var_os("CARGO") else {
+        return Ok(());
+    };
+    let profile = directory.file_name().filter(|name| *name != "debug");
+    let mut command = Command::new(cargo);
+    command
+        .current_dir(env!("CARGO_MANIFEST_DIR"))
+        .args(["build", "--workspace", "--bin=metastore", "--bin=metastorectl"])
+        .args(["--bin=metastoreutl", "--bin=metastore-history"])
+        // With a test among the targets, dependencies have the same features as in the build of this test.
+        .arg("--test=version")
+        .arg("--profile")
+        .arg(profile.unwrap_or("dev".as_ref()))
+        .arg("--target-dir")
+        .arg(directory.parent().expect("a profile is in the target directory"));
+    // Cargo sets these for a test. Some build scripts watch them, and would run again.
+    for (name, _) in std::env::vars_os() {
+        let text = name.to_string_lossy();
+        if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
+            command.env_remove(&name);
+        }
+    }
+    let output = command.output().map_err(|error| format!("cannot run cargo: {error}"))?;
+    if output.status.success() {
+        Ok(())
+    } else {
+        Err(format!("cannot build the binaries: {}", String::from_utf8_lossy(&output.stderr)))
+    }
 }
