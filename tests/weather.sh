@@ -12,7 +12,7 @@ figures=$(mktemp -d)
 trap 'rm -rf "$figures"' EXIT
 for subject in etcd metastore; do
     echo "weather: measuring $subject" >&2
-    METASTORE_TEST_SUBJECT=$subject cargo test --workspace --test members -- \
+    METASTORE_TEST_TIMEOUT_FACTOR=1 METASTORE_TEST_SUBJECT=$subject cargo test --workspace --test members -- \
         weather:: --skip follow:: --include-ignored --nocapture --test-threads=1 >"$figures/log" 2>&1 || true
     sed -n 's/^weather: //p' "$figures/log" >"$figures/$subject"
     # Tests that failed, and why.

@@ -40,7 +40,7 @@ func leases(ctx context.Context, c *check) {
 	c.equal("TTL of a revoked lease", left.TTL, -1)
 
 	// A lease that is not renewed expires, and its keys are deleted in one revision.
-	short, err := c.client.Grant(ctx, 2)
+	short, err := c.client.Grant(ctx, 5)
 	c.ok("grant", err)
 	watch := c.client.Watch(ctx, c.prefix, clientv3.WithPrefix(), clientv3.WithFilterPut())
 	for _, name := range []string{"x", "y", "z"} {

@@ -19,7 +19,7 @@ use tonic::{Code, Status};
 use crate::patience::eventually;
 
 /// Longest wait for a TCP connection: everything is on this machine.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// All services of one member, on one connection.
 #[derive(Clone, Debug)]

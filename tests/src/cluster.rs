@@ -15,6 +15,10 @@ const CLUSTER_LIMIT: Duration = Duration::from_secs(30);
 /// A call to a member that may be paused or without a leader.
 const CALL_LIMIT: Duration = Duration::from_secs(1);
 
+/// Flags for a test that is not about elections, and cannot have one: a busy machine stalls a member for longer than
+/// the default election timeout.
+pub const STABLE_LEADER: [&str; 2] = ["--heartbeat-interval=500", "--election-timeout=5000"];
+
 /// A cluster of real processes on this machine.
 #[derive(Debug)]
 pub struct Cluster {

@@ -1,13 +1,16 @@
 //! One real server process.
 
 use std::collections::BTreeSet;
-use std::net::TcpListener;
+use std::net::TcpStream;
+use std::ops::Range;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
@@ -26,23 +29,34 @@ const READY_TEXT: &str = "ready to serve client requests";
 const SHOWN_LOG_LINES: usize = 80;
 /// Below the kernel's range for outgoing connections, so that no client takes a port between our
 /// choosing it and the server's listening on it.
-const FIRST_PORT: u32 = 20_000;
-const PORT_COUNT: u32 = 12_000;
+const PORTS: Range<u16> = 10_000..32_000;
+/// Ports that a test process reserves at once.
+const PORT_BLOCK: u16 = 100;
 
-/// A port of 127.0.0.1 without a listener.
+/// Returns a port of 127.0.0.1 without a listener. No other test gets it, also not while its member restarts.
 pub fn free_port() -> u16 {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    // Test processes that run at the same time start at different places.
-    let offset = std::process::id().wrapping_mul(397);
-    for _ in 0..PORT_COUNT {
-        let step = NEXT.fetch_add(1, Ordering::Relaxed);
-        let port = FIRST_PORT + offset.wrapping_add(step) % PORT_COUNT;
-        let port = u16::try_from(port).expect("below 65536");
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
-            return port;
+    static RESERVED: Mutex<Range<u16>> = Mutex::new(0..0);
+    let mut reserved = RESERVED.lock();
+    loop {
+        match reserved.next() {
+            None => *reserved = reserve_ports(),
+            // Not by listening: a process that another test is just starting would inherit the socket for a moment.
+            Some(port) if TcpStream::connect(("127.0.0.1", port)).is_err() => return port,
+            Some(_) => {}
         }
     }
-    panic!("no free port between {FIRST_PORT} and {}", FIRST_PORT + PORT_COUNT);
+}
+
+/// Reserves a block of ports against other test processes, until this one exits. The lock is an abstract socket.
+fn reserve_ports() -> Range<u16> {
+    for first in PORTS.step_by(PORT_BLOCK.into()) {
+        let name = SocketAddr::from_abstract_name(format!("metastore-test-ports-{first}"));
+        if let Ok(lock) = UnixDatagram::bind_addr(&name.expect("a short name")) {
+            std::mem::forget(lock);
+            return first..first + PORT_BLOCK;
+        }
+    }
+    panic!("tests have reserved all ports of {PORTS:?}");
 }
 
 /// How to start one member.

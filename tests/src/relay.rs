@@ -267,7 +267,7 @@ mod tests {
         relay.set(Link { refuses: true, ..Link::default() });
         let reset = stream.read_exact(&mut late).await.unwrap_err();
         assert_eq!(reset.kind(), io::ErrorKind::ConnectionReset);
-        crate::eventually("new connections are refused", ROUND_TRIP, || async {
+        crate::eventually("new connections are refused", Duration::from_secs(10), || async {
             match TcpStream::connect(relay.address()).await {
                 Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => Ok(()),
                 other => Err(format!("{other:?}")),
@@ -275,7 +275,7 @@ mod tests {
         })
         .await;
         relay.set(Link::default());
-        crate::eventually("it listens again", ROUND_TRIP, || async {
+        crate::eventually("it listens again", Duration::from_secs(10), || async {
             let connected = TcpStream::connect(relay.address()).await;
             connected.map(drop).map_err(|error| error.to_string())
         })

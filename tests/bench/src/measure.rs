@@ -175,13 +175,12 @@ mod tests {
     fn own_work_is_seen_as_own_work() {
         let pid = std::process::id();
         let before = Sample::take(&[pid]);
-        let mut sum = 0u64;
-        while before.at.elapsed() < Duration::from_millis(100) {
-            sum = std::hint::black_box(sum.wrapping_add(1));
+        // CPU time, of which a busy machine gives little in a given time. `/proc` counts it in ticks of 10 ms.
+        while own_cpu() < before.client + Duration::from_millis(100) {
+            assert!(before.at.elapsed() < Duration::from_secs(60), "the CPU time stands still");
         }
         let usage = Sample::take(&[pid]).since(&before);
-        // A busy machine may give less than the whole core.
-        assert!(usage.client > Duration::from_millis(5), "{usage:?}");
+        assert!(usage.client >= Duration::from_millis(100), "{usage:?}");
         assert!(usage.servers > Duration::ZERO, "{usage:?}");
         assert!(!usage.threads.is_empty());
         assert!(resident_bytes(pid).1 >= resident_bytes(pid).0 / 2);

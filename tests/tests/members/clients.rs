@@ -584,7 +584,7 @@ async fn etcdctl_changes_the_members() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs programs of others"]
-async fn etcdctl_check_perf_passes_its_throughput() {
+async fn etcdctl_check_perf_runs_without_errors() {
     let member = Member::start(subject()).await;
     let endpoint = member.endpoint();
     // It runs for a minute.
@@ -593,8 +593,8 @@ async fn etcdctl_check_perf_passes_its_throughput() {
     })
     .await
     .unwrap();
-    // Its latency limits mean nothing while other tests use the same two cores.
-    assert!(output.contains("PASS: Throughput is"), "{output}");
+    // Its verdicts on throughput and latency mean nothing while other tests use the same cores. `make bench` measures them.
+    assert!(output.contains(": Throughput ") && !output.contains("too many errors"), "{output}");
 }
 
 /// Runs a command of the Go program. `meanwhile` runs after it printed READY.

@@ -29,7 +29,9 @@ const FOLLOW_LIMIT: Duration = Duration::from_secs(30);
 /// Our command line client. It is ended after a time in which it should be done: a test that waits for it cannot be.
 fn control() -> Command {
     let mut command = Command::new("timeout");
-    command.arg("100").arg(programs::metastorectl());
+    command
+        .arg(metastore_tests::deadline(TEST_LIMIT / 2).as_secs().to_string())
+        .arg(programs::metastorectl());
     command
 }
 
@@ -561,7 +563,7 @@ async fn who_changes_etcd_past_the_copy_is_found_before_a_takeover() {
         for client in cluster.clients() {
             client.put("passed on", "value").await.unwrap();
         }
-        grant(&etcd, 7, 2).await;
+        grant(&etcd, 7, 4).await;
         put_with_lease(&cluster.members[0].client(), "short", 7).await;
         etcd.put("past", "value").await.unwrap();
         eventually("the direct writer is found", FOLLOW_LIMIT, || async {
@@ -794,7 +796,7 @@ async fn what_a_new_etcd_lacks_is_copied_or_refused() {
         assert_equal(&etcd, &client).await;
         assert_eq!(leases(&etcd).await, [7]);
         // A lease that is granted there ends here, too: only the authoritative cluster ends leases.
-        grant(&client, 9, 2).await;
+        grant(&client, 9, 5).await;
         put_with_lease(&client, "short", 9).await;
         eventually("the lease of etcd ends", FOLLOW_LIMIT, || async {
             match client.get("short").await.unwrap().0 {

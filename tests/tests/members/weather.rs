@@ -127,7 +127,7 @@ async fn slow_disks_only_make_it_slower() {
         say(format!("{row}, start of a cluster"), milliseconds(started.elapsed()));
         let leader = cluster.leader().await;
         let client = cluster.members[leader].client();
-        let puts = repeat(Instant::now() + TIME, || client.put("key", "value")).await;
+        let puts = repeat(Instant::now() + deadline(TIME), || client.put("key", "value")).await;
         let put = puts[puts.len() / 2];
         say(format!("{row}, put"), milliseconds(put));
 
@@ -154,7 +154,7 @@ async fn a_leader_that_pauses_shortly_stays_leader() {
     within(async {
         // On a busy machine a pause is longer than it should be.
         let election_timeout = deadline(Duration::from_secs(1));
-        let pause = election_timeout * 3 / 4;
+        let pause = limit(election_timeout * 3 / 4, election_timeout / 2);
         let flags = vec![
             format!("--heartbeat-interval={}", election_timeout.as_millis() / 10),
             format!("--election-timeout={}", election_timeout.as_millis()),

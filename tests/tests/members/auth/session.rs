@@ -454,7 +454,8 @@ impl Session {
         let requests = futures::stream::iter([create]).chain(futures::stream::pending());
         let request = self.request(who, requests);
         let mut answers = self.client.watch.watch(request).await?.into_inner();
-        let first = tokio::time::timeout(STREAM_LIMIT, answers.next()).await;
+        let first =
+            tokio::time::timeout(metastore_tests::deadline(STREAM_LIMIT), answers.next()).await;
         let Ok(Some(first)) = first else {
             return Ok("no answer".to_owned());
         };
@@ -522,7 +523,7 @@ impl Session {
         request: Request<impl futures::Stream<Item = LeaseKeepAliveRequest> + Send + 'static>,
     ) -> Answer {
         let mut answers = self.client.lease.lease_keep_alive(request).await?.into_inner();
-        match tokio::time::timeout(STREAM_LIMIT, answers.next()).await {
+        match tokio::time::timeout(metastore_tests::deadline(STREAM_LIMIT), answers.next()).await {
             Ok(Some(answer)) => Ok(format!("ok {}", answer?.ttl)),
             _ => Ok("no answer".to_owned()),
         }
@@ -597,7 +598,7 @@ impl Session {
             ($client:ident . $method:ident, $message:expr) => {{
                 let request = self.request(who, $message);
                 let call = self.$client.$method(request);
-                match tokio::time::timeout(STREAM_LIMIT, call).await {
+                match tokio::time::timeout(metastore_tests::deadline(STREAM_LIMIT), call).await {
                     Ok(Ok(answer)) => answer.into_inner(),
                     Ok(Err(status)) => return Some(Err(status)),
                     Err(_) => return Some(Ok("no answer".to_owned())),
@@ -646,7 +647,9 @@ impl Session {
             }
             "observe" => {
                 let mut answers = call!(election.observe, LeaderRequest { name: first });
-                match tokio::time::timeout(STREAM_LIMIT, answers.next()).await {
+                match tokio::time::timeout(metastore_tests::deadline(STREAM_LIMIT), answers.next())
+                    .await
+                {
                     Ok(Some(Ok(answer))) => format!("ok {}", answer.kv.is_some()),
                     Ok(Some(Err(status))) => return Some(Err(status)),
                     Ok(None) => "the end".to_owned(),

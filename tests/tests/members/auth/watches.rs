@@ -170,7 +170,7 @@ async fn a_watch_of_a_certificate_goes_on_as_in_etcd() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs programs of others"]
 async fn a_token_that_ends_while_a_watch_runs_ends_no_watch() {
-    let mut stores = Stores::start(&["--auth-token-ttl=1"]).await;
+    let mut stores = Stores::start(&["--auth-token-ttl=4"]).await;
     stores.run(USERS).await;
     let mut all = Vec::new();
     for session in &mut stores.sessions {
@@ -178,7 +178,7 @@ async fn a_token_that_ends_while_a_watch_runs_ends_no_watch() {
         let mut stream = Stream::open(session, "alice", "r1").await;
         let mut seen = vec![stream.next().await];
         // Longer than the token lives; etcd looks for dead ones each second.
-        tokio::time::sleep(Duration::from_millis(3500)).await;
+        tokio::time::sleep(Duration::from_secs(8)).await;
         seen.push(session.run("alice: get r1").await);
         session.run("none: login root rootpw").await;
         session.run("root: put r1 v").await;

@@ -2,6 +2,7 @@
 
 use std::net::{SocketAddr, TcpStream};
 use std::pin::pin;
+use std::sync::atomic::AtomicUsize;
 use std::time::Instant;
 
 use http_body_util::{BodyStream, StreamBody};
@@ -18,6 +19,8 @@ use super::*;
 
 /// No machine has this address.
 const LOST_MACHINE: &str = "http://192.0.2.1:2379";
+/// How long a member waits for an endpoint of etcd before it tries the next one.
+const ENDPOINT_TIMEOUT: Duration = Duration::from_secs(3);
 
 fn revision(status: pb::StatusResponse) -> i64 {
     status.header.unwrap().revision
@@ -194,7 +197,7 @@ async fn no_write_fails_while_a_machine_of_etcd_is_lost_or_slow() {
             let put = Instant::now();
             client.put("key", "value").await.unwrap();
             client.get("key").await.unwrap();
-            slow += u32::from(put.elapsed() > Duration::from_secs(1));
+            slow += u32::from(put.elapsed() >= ENDPOINT_TIMEOUT);
         }
         assert!(slow <= 2, "{slow} writes were slow");
         // It stands still for longer than an endpoint is given to begin with a response.
@@ -287,19 +290,25 @@ const HASH_TIME: Duration = Duration::from_secs(4);
 const COMPACTION_TIME: Duration = Duration::from_secs(10);
 
 /// Plays a member of etcd that has much data. It sends nothing while it hashes them, and takes no more calls after it has added a
-/// user. Returns its URL. `source` does the work.
-async fn hashing_member(source: &Member) -> String {
+/// user. Returns its URL. `source` does the work. `held` counts the frames with keys or events that had to wait for a hash.
+async fn hashing_member(source: &Member, held: &Arc<AtomicUsize>) -> String {
+    let held = Arc::clone(held);
     let (leaving, mut left) = watch::channel(false);
     let channel = source.client().channel;
     let busy = Arc::new(RwLock::new(()));
     let is_compacted = Arc::new(AtomicBool::new(false));
     let service = tower::service_fn(move |request: ::http::Request<hyper::body::Incoming>| {
         let adds_user = request.uri().path().ends_with("/UserAdd");
-        let leaving = leaving.clone();
+        let has_keys = ["/etcdserverpb.KV/", "/etcdserverpb.Watch/"]
+            .iter()
+            .any(|service| request.uri().path().starts_with(service));
+        let (leaving, held) = (leaving.clone(), Arc::clone(&held));
         let (channel, busy) = (channel.clone(), Arc::clone(&busy));
         let is_compacted = Arc::clone(&is_compacted);
         async move {
             if request.uri().path().ends_with("/HashKV") {
+                // Members learn of the hash a moment before it starts, which is too short on a busy machine.
+                tokio::time::sleep(metastore_tests::deadline(Duration::from_millis(500))).await;
                 let _busy = busy.write().await;
                 tokio::time::sleep(HASH_TIME).await;
             }
@@ -316,6 +325,10 @@ async fn hashing_member(source: &Member) -> String {
             }
             Ok::<_, tonic::transport::Error>(response.map(|body| {
                 StreamBody::new(BodyStream::new(body).then(move |frame| {
+                    held.fetch_add(
+                        usize::from(has_keys && busy.try_read().is_err()),
+                        Ordering::Relaxed,
+                    );
                     let busy = Arc::clone(&busy);
                     async move {
                         drop(busy.read().await);
@@ -356,7 +369,9 @@ async fn hashing_member(source: &Member) -> String {
 async fn writes_go_on_while_a_member_of_etcd_hashes_its_data() {
     within(TEST_LIMIT, async {
         let source = Member::start(Program::MetaStore).await;
-        let endpoints = [hashing_member(&source).await, hashing_member(&source).await];
+        let held = Arc::default();
+        let endpoints =
+            [hashing_member(&source, &held).await, hashing_member(&source, &held).await];
         let follow = format!("--follow-endpoints={}", endpoints.join(","));
         let mut cluster = Cluster::start_with(Program::MetaStore, 1, &[&follow]).await;
         cluster.add_member(false).await;
@@ -366,17 +381,14 @@ async fn writes_go_on_while_a_member_of_etcd_hashes_its_data() {
             command.args([&endpoints, "takeover", "--dry-run"]);
             command.output().unwrap()
         });
-        let mut longest = Duration::ZERO;
         while !compared.is_finished() {
             for client in cluster.clients() {
-                let started = Instant::now();
                 client.put("key", "value").await.unwrap();
-                longest = longest.max(started.elapsed());
             }
         }
         let compared = compared.join().unwrap();
         assert!(compared.status.success(), "{compared:?}");
-        assert!(longest < HASH_TIME / 2, "a write took {longest:?}");
+        assert_eq!(held.load(Ordering::Relaxed), 0, "writes waited for the hash");
     })
     .await;
 }
@@ -394,7 +406,7 @@ async fn an_etcd_with_much_data_is_waited_for_when_it_is_given_back() {
         let etcd = etcd_from_snapshot(&cluster, folder.path()).start().await;
         compact(&client, 5).await;
         let member = &mut cluster.members[0];
-        let endpoint = hashing_member(&etcd).await;
+        let endpoint = hashing_member(&etcd, &Arc::default()).await;
         member.add_flag(&format!("--follow-endpoints={endpoint}"));
         member.terminate().await;
         member.restart().await;
@@ -562,7 +574,8 @@ async fn a_takeover_that_is_asked_for_twice_says_what_is() {
 async fn an_addition_of_a_user_that_breaks_off_is_not_reported_as_not_begun() {
     within(TEST_LIMIT, async {
         let source = Member::start(Program::MetaStore).await;
-        let follow = format!("--follow-endpoints={}", hashing_member(&source).await);
+        let follow =
+            format!("--follow-endpoints={}", hashing_member(&source, &Arc::default()).await);
         let cluster = Cluster::start_with(Program::MetaStore, 1, &[&follow]).await;
         let added = metastorectl(&cluster, &["user", "add", "alice:apple"]);
         let text = String::from_utf8_lossy(&added.stderr).into_owned();

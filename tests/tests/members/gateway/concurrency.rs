@@ -253,7 +253,7 @@ async fn election_transcript(member: &Member) -> Vec<String> {
     lines.push(format!("{first:?} at {at}"));
     let mut observed = observed.await.unwrap().unwrap().into_inner();
     let mut next = async || {
-        let seen = tokio::time::timeout(SOON, observed.next()).await;
+        let seen = tokio::time::timeout(metastore_tests::deadline(SOON), observed.next()).await;
         let seen = seen.expect("an observation in time").unwrap().unwrap();
         let pair = seen.kv.expect("a leader").decode().unwrap();
         format!("observed {pair:?} at {}", revision(seen.header))

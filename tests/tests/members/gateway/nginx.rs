@@ -101,7 +101,10 @@ async fn large_server_sent_events_come_whole_through_nginx() {
         assert_eq!(next_event(&mut events).await[0], "event: ready");
         for size in VALUE_SIZES {
             member.client().put("a", vec![b'x'; size]).await.unwrap();
-            let event = tokio::time::timeout(EVENT_LIMIT, next_event(&mut events));
+            let event = tokio::time::timeout(
+                metastore_tests::deadline(EVENT_LIMIT),
+                next_event(&mut events),
+            );
             let event = event.await.expect("the whole event, and not with the next one");
             assert_eq!(event[0], "event: put", "{size}");
             assert!(event[2].len() > size, "{size}");

@@ -256,9 +256,9 @@ async fn events_resume_after_the_last_one_seen() {
 async fn a_key_with_a_time_to_live_ends_by_itself() {
     within(async {
         let api = Api::start().await;
-        let created = api.put("/kv/k?ttl=2", b"1", &[]).await;
+        let created = api.put("/kv/k?ttl=5", b"1", &[]).await;
         assert_eq!(created.status, 201, "{}", created.text());
-        assert_eq!(created.header("metastore-lease-ttl"), Some("2"));
+        assert_eq!(created.header("metastore-lease-ttl"), Some("5"));
         let lease = created.header("metastore-lease").unwrap().to_owned();
         let found = api.get("/kv/k").await;
         assert_eq!(found.header("metastore-lease"), Some(lease.as_str()));

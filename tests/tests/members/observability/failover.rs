@@ -4,7 +4,7 @@
 use std::io::{BufRead, BufReader};
 use std::process::{Child, ChildStdout, Command, Output, Stdio};
 use std::sync::mpsc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use metastore_tests::programs::{metastorectl, tool};
 use metastore_tests::{Cluster, Member, MemberBuilder, Program, eventually};
@@ -269,10 +269,9 @@ async fn a_member_that_has_lost_the_others_is_passed_over() {
     .await;
     let endpoints = format!("{},{}", alone.address(), good.address());
     for line in ["put a 1", "get a", "lease grant 10", "member list", "del a"] {
-        let started = Instant::now();
+        // The first member would hold a request for longer than the command's timeout.
         let output = run(&endpoints, line);
         assert!(output.status.success(), "{line}: {output:?}");
-        assert!(started.elapsed() < Duration::from_secs(3), "{line}");
     }
     // Without a leader anywhere, what needs none is answered.
     let endpoints = format!("{},127.0.0.1:1", alone.address());
@@ -311,20 +310,20 @@ async fn what_a_learner_refuses_goes_to_the_next_endpoint() {
 async fn a_lock_ends_with_its_lease() {
     let mut member = Member::start(Program::MetaStore).await;
     let endpoint = member.endpoint();
-    let granted = run(&endpoint, "lease grant 2");
+    let granted = run(&endpoint, "lease grant 5");
     let granted = String::from_utf8(granted.stdout).unwrap();
     let lease = granted.split(' ').nth(1).unwrap();
-    let mut lock = Running::start(&endpoint, &["lock", "a", "--ttl=2"]);
+    let mut lock = Running::start(&endpoint, &["lock", "a", "--ttl=5"]);
     let script =
         "trap 'echo asked; exit 0' TERM; echo runs; for i in $(seq 600); do sleep 0.1; done";
     let mut command =
-        Running::start(&endpoint, &["lock", "b", "--ttl=2", "--", "sh", "-c", script]);
+        Running::start(&endpoint, &["lock", "b", "--ttl=5", "--", "sh", "-c", script]);
     let mut alive = Running::start(&endpoint, &["lease", "keep-alive", lease]);
     assert!(lock.line().await.starts_with("a/"));
     assert_eq!(command.line().await, "runs");
     assert!(alive.line().await.contains("keepalived"));
     // Longer than the leases: they are renewed.
-    tokio::time::sleep(Duration::from_secs(5)).await;
+    tokio::time::sleep(Duration::from_secs(7)).await;
     assert!(lock.is_running() && command.is_running() && alive.is_running());
     member.pause();
     assert_eq!(lock.exit_code().await, Some(1));

@@ -774,7 +774,10 @@ async fn a_member_that_says_nothing_holds_up_no_call() {
         let proxy = Proxy::start(subject(), &endpoints, &[]).await;
         let client = proxy.client();
         for _ in 0..20 {
-            let put = tokio::time::timeout(Duration::from_secs(2), client.put("a", "1"));
+            let put = tokio::time::timeout(
+                metastore_tests::deadline(Duration::from_secs(2)),
+                client.put("a", "1"),
+            );
             put.await.expect("an answer in time").unwrap();
         }
     })

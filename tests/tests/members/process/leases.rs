@@ -82,6 +82,45 @@ async fn lead_elsewhere(cluster: &Cluster, except: usize) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn renewed_leases_live_and_others_end() {
+    within(async {
+        const TTL: i64 = 6;
+        let ttl = Duration::from_secs(TTL.unsigned_abs());
+        let mut cluster = Cluster::start(subject(), 3).await;
+        let leader = cluster.leader().await;
+        let client = cluster.members[(leader + 1) % 3].client();
+        let grant_with_key = async |id| {
+            grant(&client, id, TTL).await;
+            let put =
+                pb::PutRequest { key: format!("k{id}").into(), lease: id, ..Default::default() };
+            client.kv.clone().put(put).await.unwrap();
+        };
+        grant_with_key(1).await;
+        let mut renewing = tokio::spawn(keep_alive(client.clone(), 1, TTL));
+        let requested = Instant::now();
+        grant_with_key(2).await;
+        cluster.members[leader].kill();
+
+        eventually("the lease without renewals ends", 2 * ttl, || async {
+            match client.get("k2").await {
+                Ok((None, _)) => Ok(()),
+                other => Err(format!("{other:?}")),
+            }
+        })
+        .await;
+        assert!(requested.elapsed() >= ttl, "it ended after {:?}", requested.elapsed());
+        // Without its renewals, lease 1 would have ended with lease 2.
+        if let Ok(reason) = tokio::time::timeout(ttl / 2, &mut renewing).await {
+            panic!("the renewed lease was given up: {reason:?}");
+        }
+        assert!(client.get("k1").await.unwrap().0.is_some(), "the renewed lease ended");
+        cluster.members[leader].restart().await;
+        cluster.assert_equal_hashes().await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lock_that_is_held_through_a_follower_survives_its_leaders() {
     within(async {
         const TTL: i64 = 4;
@@ -243,11 +282,12 @@ async fn a_lease_with_very_many_keys_costs_no_election() {
         // Without optimisation, a member needs as long for them as a released one for five times as many.
         const KEYS: usize = 60_000;
         let cluster = Cluster::start_with(subject(), 3, &["--max-txn-ops=5000"]).await;
+        let client = cluster.members[0].client();
+        grant(&client, 1, 600).await;
+        put_many(&client, KEYS, 1).await;
         let (leader, term) = cluster.leader_except(None).await;
         let mut follower = cluster.members[(leader + 1) % 3].client();
         follower.lease = follower.lease.max_decoding_message_size(usize::MAX);
-        grant(&follower, 1, 600).await;
-        put_many(&follower, KEYS, 1).await;
         let lists = (0..8).map(|_| {
             let mut lease = follower.lease.clone();
             let request = pb::LeaseTimeToLiveRequest { id: 1, keys: true };

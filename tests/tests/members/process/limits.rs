@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use metastore_proto::etcdserverpb as pb;
 use metastore_tests::raw_http::HttpRequest;
-use metastore_tests::{Client, Member, MemberBuilder, Program, eventually};
+use metastore_tests::{Client, Member, MemberBuilder, Program, deadline, eventually};
 use pb::watch_request::RequestUnion;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -29,7 +29,7 @@ impl WatchStream {
     async fn ask(&mut self, union: RequestUnion) -> pb::WatchResponse {
         let request = pb::WatchRequest { request_union: Some(union) };
         self.requests.send(request).await.unwrap();
-        let answer = tokio::time::timeout(SOON, self.answers.next()).await;
+        let answer = tokio::time::timeout(deadline(SOON), self.answers.next()).await;
         answer.expect("an answer in time").unwrap().unwrap()
     }
 
@@ -75,14 +75,22 @@ async fn watches_of_a_client_are_limited_over_all_its_streams() {
         other.cancel(last).await;
         drop(one);
         // The stream's share of the limit is free with it.
-        tokio::time::sleep(Duration::from_millis(500)).await;
-        for _ in 0..3 {
-            other.create(0).await.unwrap();
-        }
+        let (mut created, mut refusals) = (0, 5);
+        let freed = async {
+            while created < 3 {
+                match other.create(0).await {
+                    Ok(_) => created += 1,
+                    Err(_) => refusals += 1,
+                }
+            }
+        };
+        tokio::time::timeout(deadline(SOON), freed).await.expect("the share is freed");
         assert_eq!(other.create(0).await, Err(REFUSED.to_owned()));
         let metrics = metastore_tests::http::get(&member.address(), "/metrics").text();
         assert!(
-            metrics.contains("metastore_client_limit_refusals_total{resource=\"watches\"} 5"),
+            metrics.contains(&format!(
+                "metastore_client_limit_refusals_total{{resource=\"watches\"}} {refusals}\n"
+            )),
             "{metrics}"
         );
         member.assert_log_is_clean();

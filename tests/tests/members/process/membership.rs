@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use metastore_proto::etcdserverpb as pb;
-use metastore_tests::cluster::ClusterOptions;
+use metastore_tests::cluster::{ClusterOptions, STABLE_LEADER};
 use metastore_tests::load::{Load, LoadOptions};
 use metastore_tests::member::ids;
 use metastore_tests::programs::subject;
@@ -430,6 +430,12 @@ async fn says(member: &Member, times: usize, wanted: &[&str]) {
 /// etcd's `HealthInterval`.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
 
+/// Waits until a member has been connected to so many others for the health interval.
+async fn connected_for_long(member: &Member, others: usize) {
+    says(member, others, &["peer became active"]).await;
+    tokio::time::sleep(HEALTH_INTERVAL).await;
+}
+
 /// Adds a voter that is never started.
 async fn add(client: &Client, peer_url: String) -> Result<pb::MemberAddResponse, Status> {
     let request = pb::MemberAddRequest { peer_ur_ls: vec![peer_url], is_learner: false };
@@ -445,8 +451,8 @@ async fn members_change_five_seconds_after_they_are_up() {
     within(async {
         for program in [Program::Etcd, subject()] {
             let changes = (0..3).map(|through| async move {
-                let cluster = Cluster::start(program, 3).await;
-                tokio::time::sleep(HEALTH_INTERVAL).await;
+                let cluster = Cluster::start_with(program, 3, &STABLE_LEADER).await;
+                join_all(cluster.members.iter().map(|member| connected_for_long(member, 2))).await;
                 let client = cluster.members[through].client();
                 let added = add(&client, "http://127.0.0.1:1".to_owned()).await;
                 let added = added.unwrap_or_else(|status| {
@@ -479,7 +485,7 @@ async fn a_cluster_grows_by_a_member_each_five_seconds() {
         for program in [Program::Etcd, subject()] {
             let mut members = vec![MemberBuilder::new(program).name("m0").start().await];
             for number in 1..5 {
-                tokio::time::sleep(HEALTH_INTERVAL).await;
+                join_all(members.iter().map(|member| connected_for_long(member, number - 1))).await;
                 let builder = MemberBuilder::new(program).name(&format!("m{number}"));
                 let added = add(&members[number - 1].client(), builder.peer_url()).await;
                 added.unwrap_or_else(|status| panic!("{program:?}: member {number}: {status}"));
@@ -524,7 +530,7 @@ async fn a_change_of_members_succeeds_although_its_answer_is_lost() {
         let relay = &cluster.relays[leader];
         let mut silent = Link::default();
         silent.answers.is_silent = true;
-        tokio::time::sleep(HEALTH_INTERVAL).await;
+        join_all(members.iter().map(|member| connected_for_long(member, 2))).await;
         relay.set(silent);
         let change = async {
             let added = add(&asked, "http://127.0.0.1:1".to_owned()).await;

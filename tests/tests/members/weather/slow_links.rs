@@ -21,7 +21,8 @@ async fn a_large_put_goes_over_slow_links() {
         .await;
         let client = cluster.members[cluster.leader().await].client();
         let started = Instant::now();
-        let put = tokio::time::timeout(LIMIT, client.put("key", vec![7; VALUE_BYTES])).await;
+        let put =
+            tokio::time::timeout(deadline(LIMIT), client.put("key", vec![7; VALUE_BYTES])).await;
         let took = started.elapsed();
         let row = "put of 1.4 MB over links of 2 MB/s";
         match &put {
@@ -71,7 +72,7 @@ async fn a_new_member_needs_one_snapshot_while_clients_write() {
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
         };
-        let caught_up = tokio::time::timeout(LIMIT, has_caught_up).await;
+        let caught_up = tokio::time::timeout(deadline(LIMIT), has_caught_up).await;
         let row = "new member over 1 MB/s while clients write";
         match caught_up {
             Ok(()) => say(row, milliseconds(started.elapsed())),

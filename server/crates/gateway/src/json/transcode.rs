@@ -500,14 +500,12 @@ mod tests {
         let descriptor = message("etcdserverpb.WatchRequest");
         let mut body = unread(br#"{"create_request":{"key":""#);
         body.push(&vec![b'Y'; 4 << 20]);
+        // Milliseconds if each byte is read once, and hours if each push reads all of them again.
         let started = Instant::now();
-        assert_eq!(body.next_message(&descriptor), Ok(None));
-        let first = started.elapsed();
-        for _ in 0..1000 {
+        for _ in 0..100_000 {
             body.push(b"Y");
             assert_eq!(body.next_message(&descriptor), Ok(None));
+            assert!(started.elapsed().as_secs() < 60, "old bytes are read again");
         }
-        let all = started.elapsed();
-        assert!(all < 10 * first, "{first:?} for 4 MiB, {all:?} with 1000 bytes more");
     }
 }
