@@ -31,6 +31,11 @@ use crate::replay;
 const KEYS: u32 = 4;
 /// A call that takes longer has an unknown outcome.
 const CALL_LIMIT: Duration = Duration::from_secs(1);
+/// The timeout of the first client's writes: longer than most partitions, so that members get to resend them.
+const LONG_CALL_LIMIT: Duration = Duration::from_secs(4);
+/// Clients from this number on stay with a member that works. The others soon all wait for one that is cut off, and without
+/// load no member would fall far behind.
+const FIRST_STICKY_CLIENT: u32 = 3;
 const RETRY_PAUSE: Duration = Duration::from_millis(25);
 /// Longest pause between two operations, in milliseconds.
 const PAUSE_MAX: u64 = 30;
@@ -192,12 +197,14 @@ struct Client {
     random: StdRng,
     /// Mod revisions that were seen, for swaps.
     seen: HashMap<String, i64>,
+    /// The member that has served the last request.
+    last_door: Option<Door>,
 }
 
 /// Runs one client until it is stopped.
 pub(crate) async fn client(shared: Arc<Shared>, id: u32, seed: u64) {
     let random = StdRng::seed_from_u64(seed.wrapping_add(u64::from(id) << 32));
-    let mut client = Client { shared, id, random, seen: HashMap::new() };
+    let mut client = Client { shared, id, random, seen: HashMap::new(), last_door: None };
     while !client.shared.stop.load(Ordering::Relaxed) {
         client.shared.until_busy().await;
         client.operate().await;
@@ -223,11 +230,15 @@ impl Client {
     }
 
     fn some_door(&mut self) -> Door {
-        self.shared.some_door(&mut self.random)
+        let stays = self.id >= FIRST_STICKY_CLIENT && self.random.random_bool(0.99);
+        let last = self.last_door.take().filter(|_| stays);
+        last.unwrap_or_else(|| self.shared.some_door(&mut self.random))
     }
 
     async fn get(&mut self, key: &str) -> Option<Action> {
-        let action = read(&self.some_door(), key, root()).await?.ok()?;
+        let door = self.some_door();
+        let action = read(&door, key, root()).await?.ok()?;
+        self.last_door = Some(door);
         if let Action::Get { seen, .. } = action {
             self.seen.insert(key.to_owned(), seen.map_or(0, |(_, revision)| revision));
         }
@@ -295,11 +306,13 @@ impl Client {
         P: Proposal<Answer: Send> + Send + Sync + 'static,
     {
         let door = self.some_door();
-        let answer = ask(&door, move |member| {
+        let limit = if self.id == 0 { LONG_CALL_LIMIT } else { CALL_LIMIT };
+        let answer = ask_within(limit, &door, move |member| {
             Box::pin(async move { member.keyspace.propose(request, &root()).await })
         });
         let started = Instant::now();
         let response = answer.await?.ok()?;
+        self.last_door = Some(door);
         let took = started.elapsed().as_millis() as u64;
         self.shared.slowest_write.fetch_max(took, Ordering::Relaxed);
         self.shared.acknowledged.fetch_add(1, Ordering::Relaxed);
@@ -316,50 +329,54 @@ pub(crate) async fn watcher(shared: Arc<Shared>, id: u32, seed: u64) {
     let mut random = StdRng::seed_from_u64(seed.wrapping_sub((1 + u64::from(id)) << 32));
     let mut next = 1;
     while !shared.stop.load(Ordering::Relaxed) {
-        let at = random.random_range(0..shared.doors.len());
-        let (seen, mut responses) = mpsc::unbounded_channel();
-        let request: Request = Box::new(move |member| {
-            let stream = member.keyspace.state.hub.open_stream();
-            Box::pin(watch(stream, next, seen))
-        });
-        let sent = match &*shared.doors[at].lock() {
-            Some(door) => door.send(request).is_ok(),
-            None => false,
-        };
-        if !sent {
-            // Virtual time until another member may be up.
-            tokio::time::sleep(RETRY_PAUSE).await;
-            continue;
-        }
-        let place = {
-            let mut watches = shared.watches.lock();
-            watches.push(WatchRecord {
-                name: format!("member {}", at + 1),
-                prefix: String::new(),
-                start_revision: next,
-                with_previous: true,
-                responses: Vec::new(),
-            });
-            watches.len() - 1
-        };
+        let member = random.random_range(1..=shared.doors.len() as u64);
         let stay = Duration::from_millis(random.random_range(1..=WATCH_STAY_MAX));
-        // Ends early when the member does.
-        let _ = tokio::time::timeout(stay, async {
-            while let Some(output) = responses.recv().await {
-                let response = output.to_response(0, 0, 0);
-                assert!(!response.canceled, "nothing was compacted: {response:?}");
-                if response.created {
-                    continue;
-                }
-                let changes: Vec<Change> = response.events.iter().map(change).collect();
-                next = changes.last().map_or(next, |last| last.revision + 1);
-                let revision = output.header_revision;
-                replay::record(("watch", id, revision, next));
-                shared.watches.lock()[place].responses.push(WatchSeen { revision, changes });
-            }
-        })
-        .await;
+        next = watch_member(shared.clone(), member, next, stay).await;
+        // Virtual time until another member may be up.
+        tokio::time::sleep(RETRY_PAUSE).await;
     }
+}
+
+/// Watches one member from revision `next`, for `stay` or until the member exits. Returns the revision at which to resume.
+pub(crate) async fn watch_member(
+    shared: Arc<Shared>,
+    member: u64,
+    mut next: i64,
+    stay: Duration,
+) -> i64 {
+    let (seen, mut responses) = mpsc::unbounded_channel();
+    let request: Request = Box::new(move |member| {
+        let stream = member.keyspace.state.hub.open_stream();
+        Box::pin(watch(stream, next, seen))
+    });
+    let door = shared.doors[member as usize - 1].lock().clone();
+    if door.is_none_or(|door| door.send(request).is_err()) {
+        return next;
+    }
+    let mut record = WatchRecord {
+        name: format!("member {member}"),
+        prefix: String::new(),
+        start_revision: next,
+        with_previous: true,
+        responses: Vec::new(),
+    };
+    let _ = tokio::time::timeout(stay, async {
+        while let Some(output) = responses.recv().await {
+            let response = output.to_response(0, 0, 0);
+            assert!(!response.canceled, "nothing was compacted: {response:?}");
+            if response.created {
+                continue;
+            }
+            let changes: Vec<Change> = response.events.iter().map(change).collect();
+            next = changes.last().map_or(next, |last| last.revision + 1);
+            let revision = output.header_revision;
+            replay::record(("watch", member, revision, next));
+            record.responses.push(WatchSeen { revision, changes });
+        }
+    })
+    .await;
+    shared.watches.lock().push(record);
+    next
 }
 
 /// Watches all keys with previous values, and sends every response.

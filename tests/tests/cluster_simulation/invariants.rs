@@ -15,6 +15,8 @@ use crate::replay;
 pub(crate) struct Invariants {
     /// By member: the highest term of a vote that its disk has had time to write.
     written_terms: Mutex<BTreeMap<u64, u64>>,
+    /// Members that have written a vote in a new term since the simulation last took this list.
+    pub(crate) new_votes: Mutex<Vec<u64>>,
     /// By term.
     leaders: Mutex<BTreeMap<u64, u64>>,
     /// Term and command, by index.
@@ -22,10 +24,16 @@ pub(crate) struct Invariants {
 }
 
 impl Invariants {
+    /// A member's term never goes back, not even after a power failure.
     pub(crate) fn vote_written(&self, member: u64, term: u64) {
-        let mut terms = self.written_terms.lock();
-        let highest = terms.entry(member).or_default();
-        *highest = term.max(*highest);
+        let before = self.written_terms.lock().insert(member, term).unwrap_or_default();
+        assert!(
+            before <= term,
+            "member {member} had written a vote in term {before}, and is in term {term}"
+        );
+        if before < term {
+            self.new_votes.lock().push(member);
+        }
     }
 
     /// Election safety: a term has one leader, and a quorum will remember that term after a power failure.

@@ -27,9 +27,10 @@ use std::time::{Duration, Instant};
 use futures::future::BoxFuture;
 use metastore_consensus::ConsensusStatus;
 use metastore_member::Member as Server;
+use metastore_proto::etcdserverpb as pb;
 use metastore_proto::internal::MemberRecord;
 use metastore_proto::internal::membership_command::Change as MemberChange;
-use metastore_tests::history::{Change, History};
+use metastore_tests::history::{Action, Change, History};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -50,7 +51,8 @@ mod version;
 mod weather;
 
 use administrator::{MEMBER_ID_MAX, administrator};
-use clients::{Shared, client, value_of, watcher};
+use clients::{Shared, client, value_of, watch_member, watcher};
+use invariants::Invariants;
 use leases::tenant;
 use member::{Clock, End, Member, Request, Surroundings, peer_url};
 use network::Network;
@@ -67,7 +69,7 @@ const FAILED_SEEDS: &[u64] = &[
 ];
 /// How long `make simulate` runs by default.
 const EXPLORATION: Duration = Duration::from_secs(10 * 60);
-/// One of so many seeds plays [`transfers_during_snapshots`] instead of random faults.
+/// One or two of so many seeds play a directed scenario instead of random faults.
 const SCENARIOS: u64 = 9;
 /// Runs within which a log that does not sync is found; each finds it more often than not.
 const FORGETFUL_RUNS_MAX: u64 = 40;
@@ -92,6 +94,8 @@ const SOME_WRITES: u64 = 20;
 /// How long a leadership transfer may take, and how long after it a cluster must be whole again.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 const TRANSFER_RECOVERY_TICKS: u64 = 4_000;
+/// How long a member that receives a snapshot is watched.
+const SNAPSHOT_WATCH: Duration = Duration::from_secs(1);
 
 /// Planned event of a tick.
 #[derive(Clone, Copy, Debug)]
@@ -102,6 +106,7 @@ enum Event {
     Start { member: u64 },
     FastDisk { member: u64 },
     Transfer { to: u64 },
+    Reset { one: u64, other: u64 },
 }
 
 /// Options of a simulation.
@@ -157,6 +162,9 @@ struct Simulation {
     events: BTreeMap<u64, Vec<Event>>,
     failures: Arc<Mutex<Vec<String>>>,
     snapshots: Arc<SnapshotCounts>,
+    /// The member that last began to receive a snapshot.
+    last_receiver: Option<u64>,
+    invariants: Arc<Invariants>,
     /// Members that have stopped at a command of the newer version.
     upgrades: u64,
     /// Faults and repairs so far.
@@ -186,7 +194,8 @@ impl Simulation {
             let own = env::temp_dir().join(id.to_string());
             members.insert(id, Member::new(id, own, surroundings.clone(), seed));
         }
-        let Surroundings { network, failures, lease_ends, snapshots, .. } = surroundings;
+        let Surroundings { network, failures, lease_ends, snapshots, invariants, .. } =
+            surroundings;
         let doors = members.values().map(|member| member.door.clone()).collect();
         let shared = Arc::new(Shared::new(doors, lease_ends, failures.clone()));
         let clients = Clock::new(0);
@@ -223,6 +232,8 @@ impl Simulation {
             events: first_fault.into_iter().collect(),
             failures,
             snapshots,
+            last_receiver: None,
+            invariants,
             upgrades: 0,
             faults: 0,
         }
@@ -242,9 +253,7 @@ impl Simulation {
         self.clients.run_until(self.tick);
         self.follow_administrator();
         self.upgrade_stopped_members();
-        if self.has_faults && self.tick < FAULTS_END {
-            self.disturb_snapshots();
-        }
+        self.aim_at_rare_moments();
         match self.failures.lock().first() {
             Some(failure) => Err(failure.clone()),
             None => Ok(()),
@@ -293,19 +302,33 @@ impl Simulation {
         }
     }
 
-    /// Aims leadership transfers and crashes at members that are receiving a snapshot.
-    fn disturb_snapshots(&mut self) {
+    /// Aims watchers and faults at moments that random ones would rarely hit: a snapshot in flight, and a vote just written.
+    fn aim_at_rare_moments(&mut self) {
+        let has_faults = self.has_faults && self.tick < FAULTS_END;
         let receivers = std::mem::take(&mut *self.snapshots.receivers.lock());
         for member in receivers {
-            let running = self.running();
-            let any = running.choose(&mut self.random).copied().unwrap_or(member);
+            self.last_receiver = Some(member);
+            self.clients.runtime.spawn(watch_member(
+                self.shared.clone(),
+                member,
+                1,
+                SNAPSHOT_WATCH,
+            ));
+            let any = self.running().choose(&mut self.random).copied().unwrap_or(member);
             let event = match self.random.random_range(0..6) {
+                _ if !has_faults => continue,
                 0 => Event::Transfer { to: member },
                 1 => Event::Transfer { to: any },
                 2 => Event::End { member, end: End::PowerLost },
                 _ => continue,
             };
             self.later(1, 400, event);
+        }
+        let voters = std::mem::take(&mut *self.invariants.new_votes.lock());
+        for member in voters {
+            if has_faults && self.tick >= FAULTS_BEGIN && self.random.random_bool(0.05) {
+                self.happen(Event::End { member, end: End::PowerLost });
+            }
         }
     }
 
@@ -376,6 +399,10 @@ impl Simulation {
             Event::FastDisk { member } => {
                 self.members[&member].slow_disk(0);
             }
+            Event::Reset { one, other } => {
+                self.note(format!("reset {one} - {other}"));
+                self.network.reset(one, other);
+            }
             Event::Transfer { to } => self.transfer_leadership(to),
         }
     }
@@ -409,10 +436,12 @@ impl Simulation {
                 self.cut(vec![(id, other)]);
             }
             4 => self.end_one(id),
-            5 if !others.is_empty() => {
-                let other = others[self.random.random_range(0..others.len())];
-                self.note(format!("reset {id} - {other}"));
-                self.network.reset(id, other);
+            5 => {
+                for _ in 0..self.random.random_range(1..=30) {
+                    if let Some(other) = others.choose(&mut self.random).copied() {
+                        self.later(1, 600, Event::Reset { one: id, other });
+                    }
+                }
             }
             6 => {
                 let until = self.tick + self.random.random_range(50..=2_000);
@@ -423,10 +452,14 @@ impl Simulation {
                 self.note(format!("{id} is of the newer version, and proposes a new command"));
                 self.propose_new_command(id);
             }
-            8 if self.random.random_bool(0.5) => {
-                self.note("all members lose power".into());
+            8 => {
+                // Slow disks first, so that much is in flight.
+                self.note("all disks become slow, and then all members lose power".into());
+                let after = self.random.random_range(1..=200);
                 for member in up {
-                    self.happen(Event::End { member, end: End::PowerLost });
+                    self.members[&member].slow_disk(100);
+                    self.later(after, after, Event::End { member, end: End::PowerLost });
+                    self.later(after, after, Event::FastDisk { member });
                 }
             }
             _ => {
@@ -555,6 +588,21 @@ impl Simulation {
             Box::pin(async move { member.replication.leader() })
         })?;
         leaders.into_iter().flatten().next().ok_or_else(|| "no member knows a leader".to_owned())
+    }
+
+    /// Commits so many commands without effect that the log no longer reaches back to a member that is away.
+    fn purge_log(&mut self, leader: u64) -> Result<(), String> {
+        let committed = self.begin(leader, |member| {
+            Box::pin(async move {
+                let credentials = clients::root();
+                let propose = |_| {
+                    member.keyspace.propose(pb::LeaseCheckpointRequest::default(), &credentials)
+                };
+                futures::future::join_all((0..member::ENTRIES_UNTIL_PURGED).map(propose)).await;
+            })
+        });
+        self.until_answered(committed)?;
+        self.step_writes(2 * SOME_WRITES)
     }
 
     fn change_members(
@@ -818,26 +866,30 @@ fn all_events(member: &Server) -> Vec<Change> {
 fn any_scenario(seed: u64) -> Result<String, String> {
     match seed % SCENARIOS {
         0 => transfers_during_snapshots(seed),
+        5 if seed % ENGINES == 1 => response_lost_in_a_snapshot(seed),
         _ => Simulation::new(seed, FAULTS).run(),
     }
 }
 
-/// Lets a follower fall behind the purged log, and moves the leadership while it receives its snapshot: to it, or to the third member.
+/// Lets a follower fall behind the purged log, and moves the leadership while it receives its snapshot: to it, to the third
+/// member, and to a member that is frozen.
 fn transfers_during_snapshots(seed: u64) -> Result<String, String> {
     let mut simulation = Simulation::new(seed, NARROW_LINKS);
-    for round in 0..4 {
+    for round in 0..3 {
         let leader = simulation.working_leader()?;
         let (lagging, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
         simulation.members.get_mut(&lagging).unwrap().end(End::Killed);
-        simulation.step_writes(member::ENTRIES_UNTIL_PURGED)?;
-        simulation.snapshots.receivers.lock().clear();
+        simulation.purge_log(leader)?;
+        simulation.last_receiver = None;
         simulation.happen(Event::Start { member: lagging });
-        simulation.step_until("a snapshot is sent", |this| {
-            this.snapshots.receivers.lock().contains(&lagging)
-        })?;
+        simulation.step_until("a snapshot is sent", |this| this.last_receiver == Some(lagging))?;
         let delay = simulation.random.random_range(0..=300);
         simulation.step_for(delay)?;
-        simulation.transfer_leadership(if round % 2 == 0 { lagging } else { third });
+        simulation.transfer_leadership(if round == 0 { lagging } else { third });
+        if round == 2 {
+            // The transfer fails, and the old leader needs the lagging member for a quorum.
+            simulation.members.get_mut(&third).unwrap().paused_until = u64::MAX;
+        }
 
         let began = simulation.tick;
         simulation.step_for(TRANSFER_TIMEOUT.as_millis() as u64)?;
@@ -851,6 +903,30 @@ fn transfers_during_snapshots(seed: u64) -> Result<String, String> {
             return Err(format!("{took} ms after a transfer, member {lagging} has {caught_up:?}"));
         }
     }
+    simulation.run()
+}
+
+/// A follower forwards a write and then receives nothing, until a later leader sends it a snapshot that contains the write.
+fn response_lost_in_a_snapshot(seed: u64) -> Result<String, String> {
+    let mut simulation = Simulation::new(seed, Plan { weather: Some(Weather::CALM), ..SLOW_DISKS });
+    let leader = simulation.working_leader()?;
+    let (follower, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    simulation.network.cut(leader, follower);
+    simulation.network.cut(third, follower);
+    let shared = &simulation.shared;
+    let (value, bytes) = shared.next_value();
+    shared.record(CLIENTS, shared.stamp(), "forwarded", Action::Put { value, revision: None });
+    let put = pb::PutRequest { key: "forwarded".into(), value: bytes, ..Default::default() };
+    let response = simulation.begin(follower, |member| {
+        Box::pin(async move { member.keyspace.propose(put, &clients::root()).await.is_ok() })
+    });
+    simulation.step_for(20)?;
+    simulation.network.reset(leader, follower);
+    simulation.transfer_leadership(third);
+    simulation.step_for(100)?;
+    simulation.purge_log(third)?;
+    simulation.network.repair_all();
+    simulation.until_answered(response)?;
     simulation.run()
 }
 
@@ -936,6 +1012,11 @@ fn a_seed_replays_exactly() {
 #[test]
 fn a_leadership_transfer_during_a_snapshot_stalls_no_member() {
     check([metastore_tests::seed()], transfers_during_snapshots);
+}
+
+#[test]
+fn a_write_whose_response_is_lost_in_a_snapshot_is_not_resent() {
+    check([metastore_tests::seed()], response_lost_in_a_snapshot);
 }
 
 /// Each new member gets a snapshot, because the log was purged. Then it leads, and sends one to the next member.
@@ -1047,7 +1128,9 @@ fn the_simulation_finds_a_log_that_does_not_sync() {
             Simulation::new(seed, Plan { is_forgetful: true, ..FAULTS }).run()
         });
         println!("seed {}: {}", run.seed, run.verdict());
-        !run.passed
+        // A run that crashed or hung has found nothing.
+        let verdict = run.verdict();
+        !run.passed && verdict.starts_with("trace ") && !verdict.contains("stands still")
     });
     assert!(found, "SEED={first}: {FORGETFUL_RUNS_MAX} runs found nothing");
 }

@@ -322,15 +322,26 @@ impl Process {
         };
         let log_identity = LogIdentity { cluster_id: CLUSTER, member_id: id };
         let path = PathBuf::from("/log");
-        let log = RaftLog::open_stepwise(Arc::new(self.disk), &path, log_identity, log_options)
-            .map_err(|error| error.to_string())?;
+        let log =
+            RaftLog::open_stepwise(Arc::new(self.disk.clone()), &path, log_identity, log_options)
+                .map_err(|error| error.to_string())?;
         let last = log.state().last;
         let forms_cluster = identity.forms_cluster && last.is_none();
         if forms_cluster {
             form(&log, &identity).map_err(|error| error.to_string())?;
         }
         let invariants = surroundings.invariants.clone();
-        tokio::spawn(turn_disk(id, log.clone(), self.disk_delay, invariants.clone(), self.seed));
+        let report_vote = {
+            let (log, disk, invariants) = (log.clone(), self.disk, invariants.clone());
+            move || {
+                if disk.has_power() {
+                    let vote = log.state().vote.map(|vote| Vote::decode(vote).unwrap());
+                    invariants.vote_written(id, vote.map_or(0, |vote| vote.term));
+                }
+            }
+        };
+        report_vote();
+        tokio::spawn(turn_disk(log.clone(), self.disk_delay, self.seed, report_vote));
 
         let tokens = TokenProvider::from_options(&config.auth_token, config.auth_token_ttl)
             .map_err(|error| error.to_string())?;
@@ -402,23 +413,15 @@ fn form(log: &RaftLog, identity: &Identity) -> io::Result<()> {
     })
 }
 
-/// Gives the disk a speed of its own.
-async fn turn_disk(
-    member: u64,
-    log: RaftLog,
-    delay: Arc<AtomicU64>,
-    invariants: Arc<Invariants>,
-    seed: u64,
-) {
+/// Gives the disk a speed of its own. `written` is called when all that was queued has been written.
+async fn turn_disk(log: RaftLog, delay: Arc<AtomicU64>, seed: u64, written: impl Fn()) {
     let mut random = StdRng::seed_from_u64(seed);
     loop {
         let wait = random.random_range(1..=DISK_DELAY_MAX) + delay.load(Ordering::Relaxed);
         // Virtual time that the disk takes.
         tokio::time::sleep(Duration::from_millis(wait)).await;
-        if log.step()
-            && let Some(vote) = log.state().vote
-        {
-            invariants.vote_written(member, Vote::decode(vote).unwrap().term);
+        if log.step() {
+            written();
         }
     }
 }
