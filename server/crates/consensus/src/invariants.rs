@@ -6,7 +6,7 @@
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use metastore_proto::peer;
@@ -40,6 +40,8 @@ pub struct Invariants {
     state_machine: Arc<dyn StateMachine>,
     fatal: Arc<FatalReporter>,
     hard_state: Mutex<HardState>,
+    /// The error of a failed append. openraft acts as if the entries were there until it sees that error.
+    log_failure: Arc<OnceLock<String>>,
 }
 
 /// The state that must never go back.
@@ -62,12 +64,13 @@ impl Invariants {
         state_machine: Arc<dyn StateMachine>,
         fatal: Arc<FatalReporter>,
     ) -> io::Result<Self> {
+        finish_interrupted_purge(&*log, state_machine.applied().position);
         let state = log.state();
         let hard_state = Mutex::new(HardState {
             vote: state.vote.map(decode_vote).transpose()?,
             committed: state.committed.max(state_machine.applied().position),
         });
-        Ok(Self { log, state_machine, fatal, hard_state })
+        Ok(Self { log, state_machine, fatal, hard_state, log_failure: Arc::default() })
     }
 
     /// Leader completeness: the log of the leader of `term`, which has these entries, must contain all that is committed here.
@@ -91,9 +94,25 @@ impl Invariants {
 
     #[cold]
     fn violated(&self, what: fmt::Arguments<'_>) -> ! {
-        let message = format!("a Raft invariant is violated: {what}");
+        let message = match self.log_failure.get() {
+            Some(error) => format!("cannot append to the log: {error}"),
+            None => format!("a Raft invariant is violated: {what}"),
+        };
         self.fatal.report(message.clone());
         panic!("{message}");
+    }
+}
+
+/// Drops a log that ends before an installed snapshot, as it does after a crash between installation and purge.
+///
+/// openraft does so only if the log also ends in an older term. The uncommitted tail of a former leader can have a newer one.
+fn finish_interrupted_purge(log: &dyn EntryLog, applied: Option<LogPosition>) {
+    if let Some((last, applied)) = log.state().last.zip(applied)
+        && last.index < applied.index
+        && last.term > applied.term
+    {
+        // A failed log reports its error at the next append.
+        log.purge(applied, Box::new(drop));
     }
 }
 
@@ -126,7 +145,14 @@ impl EntryLog for Invariants {
             invariant!(self, entry.term <= term, "{entry} is ahead of the term {term}: {BUG}");
             last = Some(entry);
         }
-        self.log.append(entries, done);
+        let failure = self.log_failure.clone();
+        let done = move |result: io::Result<()>| {
+            if let Err(error) = &result {
+                failure.get_or_init(|| error.to_string());
+            }
+            done(result);
+        };
+        self.log.append(entries, Box::new(done));
     }
 
     fn save_vote(&self, encoded: Bytes, done: Completion) {

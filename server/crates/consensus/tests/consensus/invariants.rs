@@ -120,6 +120,29 @@ fn what_is_applied_counts_as_committed_after_a_crash_lost_the_commit_index() {
 }
 
 #[test]
+fn a_failed_log_is_not_reported_as_a_violation() {
+    assert_stops("cannot append to the log", |member| {
+        member.close();
+        member.append(vec![LogEntry { term: 3, index: 5, payload: Bytes::new() }], Box::new(drop));
+        member.save_committed(at(3, 5));
+    });
+}
+
+#[test]
+fn a_former_leader_restarts_between_the_installation_of_a_snapshot_and_the_purge() {
+    let directory = tempfile::tempdir().unwrap();
+    let log = new_log(&directory.path().join("log"), 1, [1].into());
+    vote(&log, 6, 2, true);
+    append(&log, 5, 1);
+    let toy = Arc::new(Toy::open(&directory.path().join("toy")));
+    (0..=3).for_each(|index| apply(&*toy, at(4, index)));
+    let member = invariants(Arc::new(log), toy, Arc::new(HandlerCalls::default())).unwrap();
+    append(&member, 6, 4);
+    assert_eq!(member.state().purged, Some(at(4, 3)));
+    member.close();
+}
+
+#[test]
 fn a_change_of_leader_violates_nothing() {
     let reason = outcome(Some(3), |member| {
         // A deposed leader, then another member wins the term in which this one voted for itself.
