@@ -193,7 +193,7 @@ async fn time_to_new_leader(cluster: &Cluster, old: usize, since: Instant) -> Du
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_leader_is_there_within_two_election_timeouts() {
+async fn a_killed_leader_is_replaced_within_a_few_election_timeouts() {
     within(async {
         let mut cluster = Cluster::start(subject(), 3).await;
         let mut times = Vec::new();
