@@ -60,6 +60,10 @@ soak: ## all tests again and again, each round with a fresh seed: ROUNDS=20
 simulate: ## simulate clusters with fresh seeds: DURATION=10m or SEEDS=2000; SEED=N replays one; PROFILE=dev builds sooner
 	@$(ENVIRONMENT) $(or $(PROFILE),release); cargo test --workspace --profile $(or $(PROFILE),release) --test cluster_simulation -- --ignored --nocapture
 
+.PHONY: planted-bugs
+planted-bugs: ## plant bugs one at a time, and count the seeds until the simulation finds each: BUGS="forget-the-vote"
+	@$(ENVIRONMENT); tests/planted-bugs/run.sh
+
 .PHONY: fuzz
 fuzz: ## fuzzing that follows the coverage, ten minutes for each of seven targets: TARGETS="options log"
 	@tests/fuzz/run.sh $(TARGETS)

@@ -4,6 +4,8 @@ set -euo pipefail
 
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 cargo fmt --all --check
+# The planted bugs must keep up with the code.
+git apply --check tests/planted-bugs/*.patch
 cargo clippy --workspace --all-targets -- -D warnings
 # Tests that run by hand, and the programs of `make run`.
 cargo clippy --workspace --test object_stores -- -D warnings

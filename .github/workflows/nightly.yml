@@ -18,8 +18,10 @@ jobs:
         include:
           - name: simulate
             command: make simulate DURATION=30m
+          - name: planted-bugs
+            command: make planted-bugs
           - name: fresh-seed
-            command: export SEED=$RANDOM$RANDOM; echo "SEED=$SEED make test"; make test
+            command: make soak ROUNDS=1
           - name: fuzz
             command: make fuzz
             workspace: tests/fuzz

@@ -60,8 +60,8 @@ use observer::SnapshotCounts;
 use replay::Scenario;
 use weather::Weather;
 
-/// Seeds of `make test`, for an effort of 1.
-const RUNS: u64 = 2;
+/// Seeds of `make test`, for an effort of 1. The test of the replay plays two more.
+const RUNS: u64 = 1;
 /// Every seed that has ever failed. A change of the code changes what a seed plays, so each bug also has a test of its own.
 const FAILED_SEEDS: &[u64] = &[
     // A leader that had missed the commit of its own removal never exited.
@@ -990,9 +990,7 @@ fn explore() {
 
 #[test]
 fn a_cluster_with_faults_stays_linearizable_and_loses_nothing() {
-    let first = metastore_tests::seed();
-    let seeds = (0..RUNS * metastore_tests::effort()).map(|run| first.wrapping_add(run));
-    check(seeds.chain(FAILED_SEEDS.iter().copied()), any_scenario);
+    check(metastore_tests::seeds(RUNS).with_regressions(FAILED_SEEDS), any_scenario);
 }
 
 /// The trace has every byte between members, every fault, applied entry, operation and watch response, each with its time.
