@@ -12,6 +12,7 @@
 //!   [`script_generator`] makes random ones.
 //! * [`history`]: what clients saw, and whether a linearizable store could have shown it.
 //! * [`load`]: clients that write and read while something breaks, and record a history.
+//! * [`list_append`]: Jepsen's list-append workload and its checker.
 //! * [`http`], [`exposition`]: what curl and Prometheus see; [`raw_http`]: every byte of it, also while
 //!   it comes.
 //! * [`eventually`]: the only way to wait.
@@ -22,6 +23,7 @@ pub mod cluster;
 pub mod exposition;
 pub mod history;
 pub mod http;
+pub mod list_append;
 pub mod load;
 pub mod member;
 pub mod patience;

@@ -3,6 +3,7 @@
 #![allow(missing_docs, clippy::unwrap_used)]
 
 mod bad_weather;
+mod list_append;
 
 use std::path::Path;
 use std::process::{Command, Output};

@@ -10,6 +10,7 @@ mod differential;
 mod follow;
 mod gateway;
 mod history;
+mod list_append;
 mod maintenance;
 mod observability;
 mod process;

@@ -18,7 +18,7 @@ mod bad_input;
 pub(crate) mod disk;
 mod extreme_numbers;
 mod growth;
-mod grpc_proxy;
+pub(crate) mod grpc_proxy;
 mod leader_loss;
 mod leases;
 mod limits;

@@ -1,0 +1,304 @@
+//! Jepsen's list-append workload: transactions that read several lists and append unique elements to them.
+//!
+//! Each element is a key, `list/LIST/ELEMENT`, and a list is ordered by `mod_revision`. So an append needs no compare, and one
+//! that is applied twice has version 2. Some transactions are guarded by a compare, as those of Kubernetes are. If such a
+//! transaction is sent twice, the second compare fails, and the client gets a failure for a write that was applied.
+
+mod checker;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use metastore_proto::error_text::EtcdError;
+use metastore_proto::etcdserverpb as pb;
+use pb::request_op::Request;
+use pb::response_op::Response;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tonic::Status;
+
+use self::checker::{History, Lists, Operation, Outcome, Transaction};
+use crate::client::{Client, decode, revision, surely_not_done};
+use crate::{Cluster, deadline, eventually};
+
+const CLIENTS_PER_ENDPOINT: usize = 3;
+/// Longer than a member waits for a write. A client that gives up earlier would cancel the resend under test.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
+/// Pause between the transactions of a client, except under [full load](Workload::at_full_load).
+const IDLE_PAUSE: Duration = Duration::from_millis(300);
+const ERROR_PAUSE: Duration = Duration::from_millis(20);
+/// Lists that are in use at the same time. There are few, so that transactions conflict.
+const ACTIVE_LISTS: u64 = 4;
+/// A new list replaces the oldest one after this many appends, so that reads stay short.
+const APPENDS_PER_LIST: u64 = 8;
+/// Writes that show that an endpoint works.
+const SOME_WRITES: u64 = 5;
+
+/// A way to lose a leader.
+#[derive(Clone, Copy, Debug)]
+pub enum Fault {
+    /// SIGKILL.
+    Kill,
+    /// SIGSTOP, until another member leads.
+    Pause,
+    /// SIGTERM, which transfers the leadership.
+    Terminate,
+}
+
+/// The running clients. They stop when this is dropped.
+#[derive(Debug)]
+pub struct Workload {
+    shared: Arc<Shared>,
+    clients: JoinSet<Vec<Transaction>>,
+    endpoints: Vec<String>,
+    seed: u64,
+}
+
+#[derive(Debug)]
+struct Shared {
+    start: Instant,
+    stop: AtomicBool,
+    full_load: watch::Sender<bool>,
+    next_element: AtomicU64,
+    /// Acknowledged writes by endpoint.
+    acknowledged: watch::Sender<Vec<u64>>,
+}
+
+/// The number of writes with each outcome.
+#[derive(Debug, Default)]
+pub struct Summary {
+    /// The client got a success.
+    pub acknowledged: usize,
+    /// The client got a failed compare, or an error that rules out any effect.
+    pub failed: usize,
+    /// The client got another error.
+    pub indeterminate: usize,
+}
+
+impl Workload {
+    /// Starts clients for each endpoint. A client stays with its endpoint, and never repeats a request.
+    pub fn start(endpoints: Vec<String>) -> Self {
+        let seed = crate::seed();
+        let shared = Arc::new(Shared {
+            start: Instant::now(),
+            stop: AtomicBool::new(false),
+            full_load: watch::Sender::new(false),
+            next_element: AtomicU64::new(0),
+            acknowledged: watch::Sender::new(vec![0; endpoints.len()]),
+        });
+        let mut random = StdRng::seed_from_u64(seed);
+        let mut clients = JoinSet::new();
+        for (index, endpoint) in endpoints.iter().enumerate() {
+            for _ in 0..CLIENTS_PER_ENDPOINT {
+                let client = Client::with_timeout(endpoint, REQUEST_TIMEOUT);
+                let random = StdRng::from_rng(&mut random);
+                clients.spawn(run_client(shared.clone(), client, index, random));
+            }
+        }
+        Self { shared, clients, endpoints, seed }
+    }
+
+    /// Runs `work` while the clients make no pauses. When it returns, nearly all of them have a request in flight.
+    pub async fn at_full_load<T>(&self, work: impl Future<Output = T>) -> T {
+        self.shared.full_load.send_replace(true);
+        let result = work.await;
+        self.shared.full_load.send_replace(false);
+        result
+    }
+
+    /// Waits until each endpoint has acknowledged some more writes.
+    pub async fn progress(&self) {
+        self.progress_at(0..self.endpoints.len()).await;
+    }
+
+    /// Waits until each of these endpoints has acknowledged some more writes.
+    pub async fn progress_at(&self, endpoints: impl IntoIterator<Item = usize>) {
+        let endpoints: Vec<_> = endpoints.into_iter().collect();
+        let mut counts = self.shared.acknowledged.subscribe();
+        let before = counts.borrow().clone();
+        let reached =
+            counts.wait_for(|now| endpoints.iter().all(|&at| now[at] >= before[at] + SOME_WRITES));
+        let reached = tokio::time::timeout(deadline(PROGRESS_TIMEOUT), reached);
+        let is_reached = self.at_full_load(reached).await.is_ok();
+        assert!(
+            is_reached,
+            "no progress at the endpoints {endpoints:?}: acknowledged writes went from {before:?} to {:?}",
+            *counts.borrow()
+        );
+    }
+
+    /// Injects a fault into the leader while writes are in flight. Waits until the other members have elected a leader and
+    /// acknowledged writes, and brings the old leader back. The members must be the first endpoints of the workload.
+    pub async fn fail_leader(&self, cluster: &mut Cluster, fault: Fault) {
+        let leader = cluster.leader().await;
+        self.progress().await;
+        match fault {
+            Fault::Kill => cluster.members[leader].kill(),
+            Fault::Pause => cluster.members[leader].pause(),
+            Fault::Terminate => drop(self.at_full_load(cluster.members[leader].terminate()).await),
+        }
+        cluster.leader_except(Some(leader)).await;
+        self.progress_at((0..cluster.members.len()).filter(|&member| member != leader)).await;
+        match fault {
+            Fault::Pause => cluster.members[leader].resume(),
+            Fault::Kill | Fault::Terminate => cluster.members[leader].restart().await,
+        }
+    }
+
+    /// Waits for progress at all endpoints, stops the clients, and checks their history.
+    ///
+    /// # Panics
+    ///
+    /// If the history is not strictly serializable, or a write was lost, applied twice, or applied although it failed.
+    pub async fn stop_and_check(self) -> Summary {
+        self.progress().await;
+        self.shared.stop.store(true, Ordering::Relaxed);
+        self.shared.full_load.send_replace(true);
+        let transactions = self.clients.join_all().await.concat();
+        let client = Client::new(&self.endpoints[0]);
+        let all = eventually("the final read succeeds", PROGRESS_TIMEOUT, || async {
+            let request = pb::RangeRequest {
+                key: "list/".into(),
+                range_end: "list0".into(),
+                ..Default::default()
+            };
+            client.kv.clone().range(request).await.map_err(|status| status.to_string())
+        })
+        .await;
+        let history = History { transactions, lists: lists_of(all.get_ref()) };
+        if let Err((anomaly, details)) = history.check() {
+            panic!("SEED={}: {anomaly:?}: {details}", self.seed);
+        }
+        let mut summary = Summary::default();
+        for transaction in history.transactions.iter().filter(|one| one.writes()) {
+            match transaction.outcome {
+                Outcome::Acknowledged(_) => summary.acknowledged += 1,
+                Outcome::Failed(_) => summary.failed += 1,
+                Outcome::Indeterminate => summary.indeterminate += 1,
+            }
+        }
+        println!("list-append: {} transactions, writes: {summary:?}", history.transactions.len());
+        summary
+    }
+}
+
+async fn run_client(
+    shared: Arc<Shared>,
+    client: Client,
+    endpoint: usize,
+    mut random: StdRng,
+) -> Vec<Transaction> {
+    let mut history = Vec::new();
+    let mut full_load = shared.full_load.subscribe();
+    let mut last_revision = 0;
+    while !shared.stop.load(Ordering::Relaxed) {
+        let operations = (0..random.random_range(1..=4)).map(|_| {
+            let oldest = shared.next_element.load(Ordering::Relaxed) / APPENDS_PER_LIST;
+            let list = oldest + random.random_range(0..ACTIVE_LISTS);
+            if random.random_bool(0.6) {
+                Operation::Append(list, shared.next_element.fetch_add(1, Ordering::Relaxed))
+            } else {
+                Operation::Read(list, Vec::new())
+            }
+        });
+        let mut transaction = Transaction {
+            operations: operations.collect(),
+            guard: random.random_bool(0.3).then_some(last_revision),
+            start: shared.start.elapsed(),
+            end: Duration::MAX,
+            outcome: Outcome::Indeterminate,
+        };
+        match client.kv.clone().txn(request_of(&transaction)).await {
+            Ok(response) => {
+                transaction.end = shared.start.elapsed();
+                last_revision = revision(response.get_ref().header);
+                if response.get_ref().succeeded {
+                    transaction.outcome = Outcome::Acknowledged(last_revision);
+                    record_reads(&mut transaction, response.get_ref());
+                    if transaction.writes() {
+                        shared.acknowledged.send_modify(|counts| counts[endpoint] += 1);
+                    }
+                } else {
+                    transaction.outcome = Outcome::Failed("the compare failed".to_owned());
+                }
+            }
+            Err(status) => {
+                if is_definite(&status) {
+                    transaction.outcome = Outcome::Failed(status.message().to_owned());
+                }
+                tokio::time::sleep(ERROR_PAUSE).await;
+            }
+        }
+        history.push(transaction);
+        let _ = tokio::time::timeout(IDLE_PAUSE, full_load.wait_for(|is_full| *is_full)).await;
+    }
+    history
+}
+
+/// Returns whether an error rules out any effect. Clients, the proxy and a mirror resend a write after such an error.
+fn is_definite(status: &Status) -> bool {
+    let rejections = [EtcdError::NoLeader, EtcdError::RequestTooManyRequests, EtcdError::Corrupt];
+    surely_not_done(status)
+        || rejections.iter().any(|rejection| status.message() == rejection.text())
+        || status.message().contains("Error while dialing")
+}
+
+fn request_of(transaction: &Transaction) -> pb::TxnRequest {
+    let mut request = pb::TxnRequest::default();
+    for operation in &transaction.operations {
+        let list = operation.list();
+        let (key, range_end) = (format!("list/{list}/"), format!("list/{list}0"));
+        request.compare.extend(transaction.guard.map(|revision| pb::Compare {
+            result: pb::compare::CompareResult::Less.into(),
+            target: pb::compare::CompareTarget::Mod.into(),
+            key: key.clone().into(),
+            range_end: range_end.clone().into(),
+            target_union: Some(pb::compare::TargetUnion::ModRevision(revision + 1)),
+        }));
+        let operation = match operation {
+            Operation::Append(_, element) => Request::RequestPut(pb::PutRequest {
+                key: format!("{key}{element}").into(),
+                ..Default::default()
+            }),
+            Operation::Read(..) => Request::RequestRange(pb::RangeRequest {
+                key: key.into(),
+                range_end: range_end.into(),
+                ..Default::default()
+            }),
+        };
+        request.success.push(pb::RequestOp { request: Some(operation) });
+    }
+    request
+}
+
+fn record_reads(transaction: &mut Transaction, response: &pb::TxnResponse) {
+    assert_eq!(transaction.operations.len(), response.responses.len(), "{response:?}");
+    for (operation, response) in transaction.operations.iter_mut().zip(&response.responses) {
+        if let (Operation::Read(list, elements), Some(Response::ResponseRange(range))) =
+            (operation, &response.response)
+        {
+            let found = lists_of(range).remove(list).unwrap_or_default();
+            *elements = found.into_iter().map(|(_, element)| element).collect();
+        }
+    }
+}
+
+/// Returns the lists in a response. An element occurs once for each time that its key was written.
+fn lists_of(response: &pb::RangeResponse) -> Lists {
+    let mut lists: Lists = BTreeMap::new();
+    for pair in response.kvs.iter().map(decode) {
+        let key = String::from_utf8_lossy(&pair.key).into_owned();
+        let numbers: Vec<u64> = key.split('/').filter_map(|part| part.parse().ok()).collect();
+        let [list, element] = numbers[..] else { panic!("no client has written the key {key}") };
+        let copies = (0..pair.version).map(|_| (pair.mod_revision, element));
+        lists.entry(list).or_default().extend(copies);
+    }
+    // Within a transaction, elements are appended in ascending order.
+    lists.values_mut().for_each(|list| list.sort_unstable());
+    lists
+}

@@ -1,0 +1,46 @@
+//! The list-append workload while leaders fail. `follow/list_append.rs` runs it through a live migration.
+
+#![allow(missing_docs, clippy::unwrap_used)]
+
+use std::time::Duration;
+
+use metastore_tests::list_append::{Fault, Workload};
+use metastore_tests::programs::subject;
+use metastore_tests::{Cluster, MemberBuilder, Program, effort, within};
+
+use crate::process::grpc_proxy::Proxy;
+
+const TEST_TIMEOUT: Duration = Duration::from_secs(180);
+
+/// A follower resends a write that the old leader has certainly not committed. The proxy resends one that no member has begun.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn followers_and_the_proxy_apply_each_write_once_while_leaders_fail() {
+    within(TEST_TIMEOUT * u32::try_from(effort()).unwrap(), async {
+        let mut cluster = Cluster::start(subject(), 3).await;
+        let proxy = Proxy::start(subject(), &cluster.endpoints().join(","), &[]).await;
+        let workload = Workload::start([cluster.endpoints(), vec![proxy.endpoint()]].concat());
+        for _ in 0..effort() {
+            for fault in [Fault::Kill, Fault::Pause, Fault::Kill, Fault::Terminate, Fault::Kill] {
+                workload.fail_leader(&mut cluster, fault).await;
+            }
+        }
+        workload.stop_and_check().await;
+        cluster.assert_equal_hashes().await;
+    })
+    .await;
+}
+
+/// Clients resend a write after `too many requests`. The limit has room for about two transactions.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_write_that_a_client_limit_rejects_is_not_applied() {
+    within(TEST_TIMEOUT, async {
+        let member = MemberBuilder::new(Program::MetaStore).flag("--client-max-inflight-bytes=300");
+        let member = member.start().await;
+        let workload = Workload::start(vec![member.endpoint()]);
+        while member.metric("metastore_client_limit_refusals_total") < 20.0 {
+            workload.progress().await;
+        }
+        assert!(workload.stop_and_check().await.failed > 0);
+    })
+    .await;
+}
