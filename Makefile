@@ -52,6 +52,10 @@ check: ## format, lints of Rust and shell, licences and dependencies; writes not
 fix: ## format, apply lints' suggestions, write the generated pages
 	@$(ENVIRONMENT); .ci/scripts/fix.sh
 
+.PHONY: format-fixtures
+format-fixtures: ## replace the files that every later build must read; only after a deliberate change of a format
+	@$(ENVIRONMENT); METASTORE_RENEW_FIXTURES=1 cargo test --workspace --test members -- --ignored formats::write
+
 .PHONY: soak
 soak: ## all tests again and again, each round with a fresh seed: ROUNDS=20
 	@for round in $$(seq $${ROUNDS:-20}); do export SEED=$$RANDOM$$RANDOM; echo "round $$round: SEED=$$SEED"; $(MAKE) test-all; done

@@ -8,6 +8,7 @@ mod clients;
 mod configuration;
 mod differential;
 mod follow;
+mod formats;
 mod gateway;
 mod history;
 mod list_append;

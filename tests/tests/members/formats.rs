@@ -1,0 +1,176 @@
+//! Files that an earlier build wrote, and that every later build must read back exactly.
+//!
+//! `formats/fixtures.tar.gz` has the files, and in `expected/` the responses of the build that wrote them. `make format-fixtures`
+//! replaces it. Do that only for a deliberate change of a format before the first release.
+
+#![allow(missing_docs, clippy::unwrap_used)]
+
+mod write;
+
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Duration;
+
+use metastore_tests::{Member, MemberBuilder, Program, within};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+const TEST_TIMEOUT: Duration = Duration::from_secs(180);
+const FIXTURES: &str =
+    concat!(env!("CARGO_MANIFEST_DIR"), "/tests/members/formats/fixtures.tar.gz");
+const ROOT: &str = "--user=root:secret";
+const HISTORY: &str = "--from=history --age-key-file=age.key";
+
+/// A temporary directory with the fixtures, in which all commands run.
+struct Fixtures(TempDir);
+
+impl Fixtures {
+    fn unpack() -> Self {
+        let fixtures = Self(tempfile::tempdir().unwrap());
+        output(Command::new("tar").args(["-xzf", FIXTURES]).current_dir(&fixtures.0)).unwrap();
+        fixtures
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    fn expected(&self, name: &str) -> Value {
+        let text = std::fs::read(self.path(&format!("expected/{name}.json"))).unwrap();
+        serde_json::from_slice(&text).unwrap()
+    }
+
+    /// Returns the command for a line that begins with one of our binaries.
+    fn command(&self, line: &str) -> Command {
+        let mut words = line.split(' ');
+        let binary = Program::MetaStore.path().with_file_name(words.next().unwrap());
+        let mut command = Command::new(binary);
+        command.args(words).current_dir(&self.0);
+        command
+    }
+
+    fn run(&self, line: &str) -> String {
+        output(&mut self.command(line)).unwrap_or_else(|error| panic!("{line}: {error}"))
+    }
+
+    fn metastorectl(&self, member: &Member, arguments: &str) -> String {
+        let flags = format!("--endpoints={} --command-timeout=60s", member.endpoint());
+        self.run(&format!("metastorectl {flags} {ROOT} {arguments}"))
+    }
+
+    fn member(&self, engine: &str) -> MemberBuilder {
+        let builder = MemberBuilder::new(Program::MetaStore).data_folder(&self.path(engine));
+        builder.flag(format!("--engine={engine}"))
+    }
+
+    async fn restore(&self, file: &str) -> Member {
+        self.run(&format!("metastoreutl snapshot restore {file} --data-dir=restored"));
+        MemberBuilder::new(Program::MetaStore).data_folder(&self.path("restored")).start().await
+    }
+
+    /// Returns the response to a command, without the fields that change with each start or restore.
+    fn read(&self, member: &Member, arguments: &str) -> Value {
+        let response = self.metastorectl(member, &format!("{arguments} -w json"));
+        let mut response = serde_json::from_str(&response).unwrap();
+        remove(&mut response, &["cluster_id", "member_id", "raft_term", "ttl", "Endpoint"]);
+        response
+    }
+
+    /// Returns the keys with their history, the leases, and the users and roles.
+    fn data(&self, member: &Member) -> Value {
+        let keys = self.read(member, "get key --prefix");
+        let hash = self.read(member, "endpoint hashkv");
+        let oldest = &hash[0]["HashKV"]["compact_revision"];
+        let leases = self.metastorectl(member, "lease list");
+        let mut leases: Vec<_> = leases.lines().skip(1).collect();
+        leases.sort_unstable();
+        let lease = |id| self.read(member, &format!("lease timetolive {id} --keys"));
+        let auth = ["auth status", "user list", "user get user1", "role list", "role get role2"];
+        json!({
+            "keys": keys,
+            "oldest keys": self.read(member, &format!("get key --prefix --rev={oldest}")),
+            "hash": hash,
+            "leases": leases.into_iter().map(lease).collect::<Vec<_>>(),
+            "auth": auth.map(|command| self.read(member, command)),
+            "read as user": self.read(member, "get key1/kept --user=user1:changed"),
+        })
+    }
+
+    /// Returns the members and the cluster id. Client URLs come from the flags of each start.
+    fn members(&self, member: &Member) -> Value {
+        let members = self.metastorectl(member, "member list -w json");
+        let mut members = serde_json::from_str(&members).unwrap();
+        remove(&mut members, &["raft_term", "clientURLs"]);
+        members
+    }
+
+    fn archived_changes(&self) -> Value {
+        let log = self.run(&format!("metastore-history log prefix= {HISTORY} -w json"));
+        log.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()).collect()
+    }
+}
+
+fn output(command: &mut Command) -> Result<String, String> {
+    let output = tokio::task::block_in_place(|| command.output()).unwrap();
+    let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
+    if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
+}
+
+fn remove(value: &mut Value, fields: &[&str]) {
+    match value {
+        Value::Object(object) => {
+            object.retain(|name, _| !fields.contains(&name.as_str()));
+            object.values_mut().for_each(|value| remove(value, fields));
+        }
+        Value::Array(array) => array.iter_mut().for_each(|value| remove(value, fields)),
+        _ => {}
+    }
+}
+
+async fn opens_data_directory(fixtures: &Fixtures, engine: &str) {
+    let member = fixtures.member(engine).start().await;
+    let expected = fixtures.expected(engine);
+    assert_eq!(fixtures.data(&member), expected["data"]);
+    assert_eq!(fixtures.members(&member), expected["members"]);
+    fixtures.metastorectl(&member, "put new value");
+    member.assert_log_is_clean();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_old_rocksdb_data_directory_opens() {
+    within(TEST_TIMEOUT, opens_data_directory(&Fixtures::unpack(), "rocksdb")).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_old_memory_data_directory_opens() {
+    within(TEST_TIMEOUT, opens_data_directory(&Fixtures::unpack(), "memory")).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_old_snapshot_file_restores() {
+    within(TEST_TIMEOUT, async {
+        let fixtures = Fixtures::unpack();
+        let member = fixtures.restore("snapshot.db").await;
+        assert_eq!(fixtures.data(&member), fixtures.expected("rocksdb")["data"]);
+    })
+    .await;
+}
+
+/// This also covers the operator's backups: they have the format and the reader of the snapshots in an archive.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_old_encrypted_archive_restores() {
+    within(TEST_TIMEOUT, async {
+        let fixtures = Fixtures::unpack();
+        fixtures.run(&format!("metastore-history status --verify {HISTORY}"));
+        assert_eq!(fixtures.archived_changes(), fixtures.expected("history"));
+        let expected = &fixtures.expected("rocksdb")["data"];
+        let oldest = &expected["hash"][0]["HashKV"]["compact_revision"];
+        fixtures
+            .run(&format!("metastore-history export {HISTORY} --compact-revision={oldest} a.db"));
+        let found = fixtures.data(&fixtures.restore("a.db").await);
+        for part in ["keys", "oldest keys", "hash", "leases"] {
+            assert_eq!(found[part], expected[part], "{part}");
+        }
+    })
+    .await;
+}

@@ -1,0 +1,180 @@
+//! Writes the fixtures.
+
+use std::fs;
+use std::process::Child;
+
+use metastore_tests::eventually;
+
+use super::*;
+
+const STEP_TIMEOUT: Duration = Duration::from_secs(30);
+/// A key for tests, in the format of age-keygen.
+const AGE_KEY: &str = "AGE-SECRET-KEY-1ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYGSUZRZYL";
+
+/// Checks that new fixtures can be written and read back. With `METASTORE_RENEW_FIXTURES=1` they replace the checked-in ones.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs programs of others"]
+async fn new_fixtures_can_be_written() {
+    within(TEST_TIMEOUT, async {
+        let fixtures = Fixtures(tempfile::tempdir().unwrap());
+        fs::create_dir(fixtures.path("expected")).unwrap();
+        fs::write(fixtures.path("age.key"), AGE_KEY).unwrap();
+        for engine in ["rocksdb", "memory"] {
+            fixtures.write(engine).await;
+        }
+        // Most of a log segment is zeros. Holes keep the archive small.
+        let pack = "find rocksdb memory -type f -size +64k -exec fallocate --dig-holes {} ';' && \
+                    tar --sparse --sort=name --owner=0 --group=0 --numeric-owner -czf fixtures.tar.gz \
+                    age.key expected history memory rocksdb snapshot.db";
+        output(Command::new("sh").args(["-c", pack]).current_dir(&fixtures.0)).unwrap();
+        for engine in ["rocksdb", "memory"] {
+            let found = fixtures.run(&format!("metastoreutl inspect {engine}"));
+            let found: Value = serde_json::from_str(&found).unwrap();
+            let index = |name: &str| found[name].as_u64().unwrap();
+            assert!(index("firstIndex") > 1, "the log is not purged: {found}");
+            assert!(index("index") > index("appliedIndex") + 30, "little to replay: {found}");
+            opens_data_directory(&fixtures, engine).await;
+        }
+        if std::env::var_os("METASTORE_RENEW_FIXTURES").is_some() {
+            fs::copy(fixtures.path("fixtures.tar.gz"), FIXTURES).unwrap();
+        }
+    })
+    .await;
+}
+
+/// A running `metastore-history keep`.
+struct Archiver(Child);
+
+impl Drop for Archiver {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+impl Fixtures {
+    /// Writes a data directory that has each kind of change twice: in a log snapshot, and in log entries that the engine has
+    /// not made durable. The member with RocksDB is also the source of the snapshot file and the archive.
+    async fn write(&self, engine: &str) {
+        let has_backups = engine == "rocksdb";
+        let flags = ["--bcrypt-cost=4", "--snapshot-count=5", "--snapshot-catchup-entries=2"];
+        let mut member =
+            flags.into_iter().fold(self.member(engine), MemberBuilder::flag).start().await;
+        for command in ["user add root:secret", "user grant-role root root", "auth enable"] {
+            self.metastorectl(&member, command);
+        }
+        for round in 1..=2 {
+            // The first archiver joins its files, and the second one does not.
+            let join_interval = if round == 1 { "1s" } else { "1h" };
+            let archiver = has_backups.then(|| self.archiver(&member, join_interval));
+            self.wait_archived(&member, has_backups).await;
+            let revision = self.change(&member, round);
+            self.wait_archived(&member, has_backups).await;
+            self.metastorectl(&member, &format!("compaction {revision}"));
+            if round == 1 {
+                eventually("there is a log snapshot and a joined file", STEP_TIMEOUT, || async {
+                    let is_joined = !has_backups || self.path("history/000001/hours").exists();
+                    let snapshots = member.metric("metastore_snapshots_built_total");
+                    (is_joined && snapshots > 1.0).then_some(()).ok_or(format!("{snapshots}"))
+                })
+                .await;
+                drop(archiver);
+                member.terminate().await;
+                member.add_flag("--snapshot-count=10000");
+                member.restart().await;
+            }
+        }
+        self.expect(engine, &json!({"data": self.data(&member), "members": self.members(&member)}));
+        if has_backups {
+            self.expect("history", &self.archived_changes());
+            self.metastorectl(&member, "snapshot save snapshot.db");
+        }
+        member.kill();
+    }
+
+    /// Changes keys, leases, users, roles and members. Returns a revision in the middle of these changes.
+    fn change(&self, member: &Member, round: u32) -> i64 {
+        let numbered = |text: &str| text.replace('#', &round.to_string());
+        let run = |line: &str| self.metastorectl(member, &numbered(line));
+        let run_with_input = |line: &str, input: &str| {
+            fs::write(self.path("input"), numbered(input)).unwrap();
+            let line = format!("metastorectl --endpoints={} {ROOT} {line}", member.endpoint());
+            let input = fs::File::open(self.path("input")).unwrap();
+            output(self.command(&numbered(&line)).stdin(input)).unwrap()
+        };
+        let second_word = |text: String| text.split_whitespace().nth(1).unwrap().to_owned();
+        let [lease, revoked] = [(); 2].map(|()| second_word(run("lease grant 100000#")));
+        for line in
+            ["put key#/kept first", "put key#/kept second", "put key#/gone x", "del key#/gone"]
+        {
+            run(line);
+        }
+        let revision = self.read(member, "get key")["header"]["revision"].as_i64().unwrap();
+        let txn = "value(\"key#/kept\") = \"second\"\n\nput key#/txn/a 1\nput key#/txn/b 2\n\n\n";
+        assert!(run_with_input("txn", txn).starts_with("SUCCESS"));
+        run("user add user#:first");
+        run_with_input("user passwd user# --interactive=false", "changed\n");
+        let learner =
+            second_word(run("member add removed# --learner --peer-urls=http://127.0.0.1:#"));
+        for line in [
+            format!("member remove {learner}").as_str(),
+            &format!("put key#/leased value --lease={lease}"),
+            &format!("put key#/revoked value --lease={revoked}"),
+            &format!("lease revoke {revoked}"),
+            &format!("put key#/large {}", "0123456789".repeat(500)),
+            "put key#/large small",
+            "put key#/kept third",
+            "put key#/gone again",
+            "put key#/range/a 1",
+            "put key#/range/b 2",
+            "del key#/range/ --prefix",
+            "role add role#",
+            "role grant-permission role# readwrite key#/ --prefix",
+            "role grant-permission role# read other",
+            "role revoke-permission role# other",
+            "role add gone",
+            "user add gone --no-password",
+            "user grant-role user# role#",
+            "user grant-role user# gone",
+            "user revoke-role user# gone",
+            "role delete gone",
+            "user delete gone",
+            "auth disable",
+            "auth enable",
+        ] {
+            run(line);
+        }
+        if round == 2 {
+            run("member add learner --learner --peer-urls=http://127.0.0.1:3");
+        }
+        revision
+    }
+
+    fn archiver(&self, member: &Member, join_interval: &str) -> Archiver {
+        let mut command = self.command(&format!(
+            "metastore-history keep --endpoints={} {ROOT} --to=history --age-key-file=age.key --spool-dir=spool \
+             --interval=100ms --join-interval={join_interval}",
+            member.endpoint()
+        ));
+        Archiver(command.spawn().unwrap())
+    }
+
+    async fn wait_archived(&self, member: &Member, has_archive: bool) {
+        if !has_archive {
+            return;
+        }
+        let revision = &self.read(member, "get key")["header"]["revision"];
+        eventually("the archive has the last revision", STEP_TIMEOUT, || async {
+            let mut command = self.command(&format!("metastore-history status {HISTORY} -w json"));
+            let status: Value = serde_json::from_str(&output(&mut command)?).unwrap();
+            let timeline = &status["timelines"][0];
+            let is_complete = timeline["revision"] == *revision && timeline["snapshots"] != 0;
+            is_complete.then_some(()).ok_or(status.to_string())
+        })
+        .await;
+    }
+
+    fn expect(&self, name: &str, value: &Value) {
+        fs::write(self.path(&format!("expected/{name}.json")), format!("{value:#}\n")).unwrap();
+    }
+}
