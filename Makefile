@@ -104,6 +104,10 @@ e2e-takeover: kubernetes-tools ## a Kubernetes control plane moves from etcd to 
 e2e-undo: kubernetes-tools ## deleted namespaces come back under a Kubernetes control plane; the history in S3, and with etcd
 	@$(ENVIRONMENT); $(BUILD_TESTS); tests/history.sh
 
+.PHONY: e2e-upgrade
+e2e-upgrade: ## a rolling upgrade and downgrade under load, from a git revision or a binary: OLD=HEAD
+	@tests/upgrade.sh $(or $(OLD),HEAD)
+
 .PHONY: e2e-object-stores
 e2e-object-stores: ## backups into S3 and Azure, against servers of their protocols
 	@tests/kubernetes/install-stores.sh >/dev/null; $(ENVIRONMENT); $(BUILD_TESTS); cargo test --workspace --test object_stores -- --ignored

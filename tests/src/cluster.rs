@@ -1,5 +1,6 @@
 //! Several members that form one cluster.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use metastore_proto::etcdserverpb as pb;
@@ -34,6 +35,8 @@ pub struct Cluster {
 pub struct ClusterOptions {
     /// The program of all members.
     pub program: Program,
+    /// Another build of the program.
+    pub executable: Option<PathBuf>,
     /// More flags for each member.
     pub flags: Vec<String>,
     /// The link between the members. `None`: they connect directly.
@@ -45,12 +48,14 @@ pub struct ClusterOptions {
 impl ClusterOptions {
     /// Members without further flags, in good weather.
     pub fn new(program: Program) -> Self {
-        Self { program, flags: Vec::new(), link: None, sync_delay: None }
+        Self { program, executable: None, flags: Vec::new(), link: None, sync_delay: None }
     }
 
     /// A member with these options, which is not started yet, and its relay.
     fn member(&self, index: usize) -> (MemberBuilder, Option<Relay>) {
-        let mut builder = MemberBuilder::new(self.program).name(&format!("m{index}"));
+        let mut builder = MemberBuilder::new(self.program)
+            .name(&format!("m{index}"))
+            .executable(self.executable.clone());
         for flag in &self.flags {
             builder = builder.flag(flag.clone());
         }

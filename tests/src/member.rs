@@ -63,6 +63,7 @@ fn reserve_ports() -> Range<u16> {
 #[derive(Clone, Debug)]
 pub struct MemberBuilder {
     program: Program,
+    executable: Option<PathBuf>,
     name: String,
     client_scheme: &'static str,
     client_port: u16,
@@ -94,6 +95,7 @@ impl MemberBuilder {
         let data_folder = folder.path().join("data");
         Self {
             program,
+            executable: None,
             name: "default".into(),
             client_scheme: "http",
             client_port: free_port(),
@@ -194,6 +196,16 @@ impl MemberBuilder {
         self
     }
 
+    /// Starts another build of the program. `None`: the usual one.
+    pub fn executable(mut self, executable: Option<PathBuf>) -> Self {
+        self.executable = executable;
+        self
+    }
+
+    fn executable_path(&self) -> PathBuf {
+        self.executable.clone().unwrap_or_else(|| self.program.path())
+    }
+
     /// Sets all initial members (name, peer URL), this one included.
     pub fn initial_cluster(mut self, members: Vec<(String, String)>) -> Self {
         self.initial_cluster = members;
@@ -255,7 +267,7 @@ impl MemberBuilder {
 
     /// The program, or what starts it and delays its syncs.
     fn command(&self) -> Command {
-        let program = self.program.path();
+        let program = self.executable_path();
         let Some(delay) = self.sync_delay else {
             return Command::new(program);
         };
@@ -378,7 +390,7 @@ impl Member {
             .stderr(log)
             .spawn()
             .unwrap_or_else(|error| {
-                panic!("cannot start {}: {error}", self.builder.program.path().display())
+                panic!("cannot start {}: {error}", self.builder.executable_path().display())
             });
         self.child = Some(child);
     }
@@ -473,6 +485,11 @@ impl Member {
     /// Changes the flags of the next start.
     pub fn add_flag(&mut self, argument: &str) {
         self.builder.arguments.push(argument.to_owned());
+    }
+
+    /// Changes the build of the next start.
+    pub fn set_executable(&mut self, executable: PathBuf) {
+        self.builder.executable = Some(executable);
     }
 
     /// Waits until the member has answered a linearizable read.

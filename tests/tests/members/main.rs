@@ -18,4 +18,5 @@ mod process;
 mod snapshot;
 mod tls;
 mod ui;
+mod upgrade;
 mod weather;

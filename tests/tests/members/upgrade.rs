@@ -1,0 +1,93 @@
+//! A rolling upgrade and downgrade under load. `make e2e-upgrade` names the old build in `METASTORE_OLD_BIN`. Without the
+//! variable, both builds are the same, and this is a rolling restart.
+
+#![allow(missing_docs, clippy::unwrap_used)]
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use metastore_proto::etcdserverpb as pb;
+use metastore_tests::cluster::ClusterOptions;
+use metastore_tests::list_append::{Fault, Workload};
+use metastore_tests::{Cluster, Program, eventually, within};
+
+const TEST_TIMEOUT: Duration = Duration::from_secs(600);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30);
+const MEMBERS: usize = 3;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs programs of others"]
+async fn rocksdb_members_upgrade_and_downgrade_under_load() {
+    within(TEST_TIMEOUT, upgrade_and_downgrade("rocksdb")).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs programs of others"]
+async fn memory_members_upgrade_and_downgrade_under_load() {
+    within(TEST_TIMEOUT, upgrade_and_downgrade("memory")).await;
+}
+
+async fn upgrade_and_downgrade(engine: &str) {
+    let new = Program::MetaStore.path();
+    let old = std::env::var_os("METASTORE_OLD_BIN").map_or_else(|| new.clone(), PathBuf::from);
+    let engine_flag = format!("--engine={engine}");
+    let flags = [engine_flag.as_str(), "--snapshot-count=30", "--snapshot-catchup-entries=5"];
+    let options = ClusterOptions {
+        flags: flags.map(str::to_owned).into(),
+        executable: Some(old.clone()),
+        ..ClusterOptions::new(Program::MetaStore)
+    };
+    let mut cluster = Cluster::start_as(options, MEMBERS).await;
+    let workload = Workload::start(cluster.endpoints());
+    for build in [new, old] {
+        for member in 0..MEMBERS {
+            println!("{engine}: member {member} gets {}", build.display());
+            // Until the last step, the next member has the other build. It sends the snapshot.
+            let next = (member + 1) % MEMBERS;
+            move_leader(&cluster, next).await;
+            replace(&mut cluster, &workload, member, build.clone()).await;
+            // Each build leads the other one, and needs its vote when a leader fails.
+            for (leader, fault) in [(member, Fault::Kill), (next, Fault::Pause)] {
+                move_leader(&cluster, leader).await;
+                workload.fail_leader(&mut cluster, fault).await;
+            }
+        }
+    }
+    workload.stop_and_check().await;
+    cluster.assert_equal_hashes().await;
+}
+
+/// Restarts a member with another build, so late that it needs a snapshot.
+async fn replace(cluster: &mut Cluster, workload: &Workload, member: usize, build: PathBuf) {
+    workload.progress().await;
+    workload.at_full_load(cluster.members[member].terminate()).await;
+    let others = || (0..MEMBERS).filter(|other| *other != member);
+    for other in others() {
+        let snapshots = || cluster.members[other].metric("metastore_snapshots_built_total");
+        // The log keeps the entries since the snapshot before the last, and more for a follower that has just left.
+        let enough = snapshots() + 3.0;
+        while snapshots() < enough {
+            workload.progress_at(others()).await;
+        }
+    }
+    let member = &mut cluster.members[member];
+    member.set_executable(build);
+    member.restart().await;
+    workload.progress().await;
+    assert!(member.metric("etcd_network_snapshot_receive_success") > 0.0, "no snapshot was sent");
+}
+
+async fn move_leader(cluster: &Cluster, target: usize) {
+    let status = cluster.members[target].client().status().await.unwrap();
+    let target_id = status.header.unwrap().member_id;
+    let request = pb::MoveLeaderRequest { target_id, ..Default::default() };
+    eventually("the leadership is transferred", TRANSFER_TIMEOUT, || async {
+        let leader = cluster.leader().await;
+        if leader == target {
+            return Ok(());
+        }
+        let moved = cluster.members[leader].client().maintenance.move_leader(request).await;
+        Err(format!("member {leader} leads: {moved:?}"))
+    })
+    .await;
+}
