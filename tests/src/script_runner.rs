@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::future::join_all;
 use metastore_proto::etcdserverpb as pb;
+use metastore_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use metastore_proto::mvccpb;
 use metastore_proto::{EncodedKeyValue, KeyValue};
 use parking_lot::Mutex;
@@ -128,6 +129,18 @@ fn check(
             got: (stores[other].name.clone(), answers[other].clone()),
         })),
     }
+}
+
+/// Waits until a downgrade has lowered the cluster version. A timer does that, so the responses before depend on chance.
+async fn wait_for_lower_version(client: &Client, version: String) {
+    let validate = pb::DowngradeRequest { action: DowngradeAction::Validate.into(), version };
+    crate::eventually("the cluster version is lowered", ANSWER_LIMIT, || async {
+        match client.maintenance.clone().downgrade(validate.clone()).await {
+            Err(status) if status.message().contains("invalid downgrade target") => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    })
+    .await;
 }
 
 /// Waits until all watch streams are quiet; then they must be equal.
@@ -290,7 +303,11 @@ impl Store {
                 })
             }
             Step::Downgrade(request) => {
-                show(client.maintenance.downgrade(request).await, |answer| {
+                let response = client.maintenance.downgrade(request.clone()).await;
+                if response.is_ok() && request.action() == DowngradeAction::Enable {
+                    wait_for_lower_version(&client, request.version).await;
+                }
+                show(response, |answer| {
                     format!("{} version={}", header(answer.header), answer.version)
                 })
             }

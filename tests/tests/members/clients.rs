@@ -227,9 +227,6 @@ const COMMANDS: &[(&str, &str)] = &[
     ("downgrade validate 3.5", ""),
     ("downgrade validate nonsense", ""),
     ("downgrade cancel", ""),
-    ("downgrade enable 3.6.0", ""),
-    ("downgrade enable 3.6.0", ""),
-    ("downgrade cancel", ""),
     ("move-leader 1234", ""),
     ("member remove 1234", ""),
     ("member promote 1234", ""),
@@ -238,6 +235,8 @@ const COMMANDS: &[(&str, &str)] = &[
     ("lock name echo{space}held", ""),
     ("get --prefix name --count-only -w fields", ""),
     ("unknown-command", ""),
+    // Last: from here on, a timer lowers the cluster version at any moment.
+    ("downgrade enable 3.6.0", ""),
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

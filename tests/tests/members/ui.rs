@@ -16,9 +16,10 @@ use metastore_tests::cluster::{ClusterOptions, STABLE_LEADER};
 use metastore_tests::member::free_port;
 use metastore_tests::programs::{accessibility_checker, browser_driver};
 use metastore_tests::relay::Link;
-use metastore_tests::{Cluster, Member, MemberBuilder, Program, deadline, eventually, within};
+use metastore_tests::{Cluster, Member, MemberBuilder, Program, deadline, eventually};
 use serde_json::json;
 use tempfile::TempDir;
+use tokio::sync::Semaphore;
 
 use crate::process::disk::SmallDisk;
 
@@ -28,6 +29,13 @@ use crate::history::Setup;
 const TEST_LIMIT: Duration = Duration::from_secs(120);
 /// Time limit for the effect of a click.
 const PAGE_LIMIT: Duration = Duration::from_secs(20);
+
+/// Runs a test with a deadline, when fewer than three others run. Unlike members, browsers compute all the time.
+async fn within(limit: Duration, test: impl Future<Output = ()>) {
+    static BROWSERS: Semaphore = Semaphore::const_new(3);
+    let _permit = BROWSERS.acquire().await.unwrap();
+    metastore_tests::within(limit, test).await;
+}
 
 /// A browser that shows the web UI of a member.
 struct Page {

@@ -166,7 +166,15 @@ async fn raise_of_maintenance(client: &Client, raised: &mut Raised) {
         maintenance.downgrade(downgrade(Validate, "3.1.0")).await,
     );
     maintenance.downgrade(downgrade(Enable, "3.6.0")).await.unwrap();
-    raised.expect(E::DowngradeInProcess, maintenance.downgrade(downgrade(Enable, "3.6.0")).await);
+    let mut second = maintenance.downgrade(downgrade(Enable, "3.6.0")).await;
+    // A timer lowers the cluster version, and with it the only valid target.
+    if second
+        .as_ref()
+        .is_err_and(|status| status.message() == E::InvalidDowngradeTargetVersion.text())
+    {
+        second = maintenance.downgrade(downgrade(Enable, "3.5.0")).await;
+    }
+    raised.expect(E::DowngradeInProcess, second);
     maintenance.downgrade(downgrade(Cancel, "")).await.unwrap();
 }
 

@@ -10,6 +10,8 @@ pub const FRESH: &[(&str, &str)] = &[
     ("hash of an empty store", "hashkv 0; hashkv 1; hashkv 2"),
     ("watch from the first revision", "put a 1; put b 2; watch w * start=1; watch w * start=2; settle"),
     ("status of an empty store", "status"),
+    // After the lines with alarms and defragmentation, etcd exits when it lowers its cluster version.
+    ("a downgrade that is called off", "downgrade enable 3.6; downgrade enable 3.6; downgrade enable 3.5; downgrade validate 3.5; downgrade cancel"),
     ("negative compaction", "compact -1; put a 1; compact -1"),
     ("delete of nothing", "del *; del a; get a; put a 1"),
     ("serializable read of nothing", "get * serializable; get * count_only serializable"),
@@ -244,7 +246,6 @@ pub const MAINTENANCE: &[(&str, &str)] = &[
     ("corrupt is said before full", "alarm raise corrupt self; alarm raise nospace self; put a 1; del a; status; alarm disarm corrupt self; put a 1; del a; alarm disarm nospace self"),
     ("defragment", "put a v~1000; put a 2; defragment; get a; defragment; get a rev=@1; compact @2; defragment; get a"),
     ("downgrade targets", "downgrade validate 3.6; downgrade validate 3.6.0; downgrade validate 3.6.9; downgrade validate 3.5.0; downgrade validate 3.7.0; downgrade validate 3.8.0; downgrade validate 4.0.0; downgrade validate; downgrade validate nonsense; downgrade validate 3; downgrade validate v3.6.0; downgrade validate 3.6.0.0; downgrade validate 3.6.0-alpha; downgrade enable 3.5.0; downgrade enable nonsense; downgrade cancel; status"),
-    ("a downgrade that is called off", "downgrade enable 3.6; downgrade enable 3.6; downgrade validate 3.6; downgrade cancel; downgrade cancel; status"),
 ];
 
 /// With `--quota-backend-bytes=200000`: below and above the limit by a lot, as the stores count their
