@@ -26,36 +26,36 @@ import (
 )
 
 const (
-	// Traffic runs for this long before each fault, and after the last one.
+	// Traffic runs for this long before and after the fault.
 	faultInterval = 2 * time.Second
 	// Longer than an election timeout, so that the paused leader is replaced.
 	pauseDuration        = 3 * time.Second
 	trafficTimeout       = 2 * time.Minute
-	linearizationTimeout = 2 * time.Minute
+	linearizationTimeout = 4 * time.Minute
 )
 
 func TestMain(m *testing.M) { framework.E2eTestRunner.TestMain(m) }
 
 func TestEtcdPut(t *testing.T) {
-	run(t, traffic.EtcdPut, compacting(traffic.KeyValueHigh), killLeader, pauseLeader, killAny, replaceMember)
+	runEachFault(t, traffic.EtcdPut, compacting(traffic.KeyValueHigh))
 }
 
 func TestEtcdPutDeleteLease(t *testing.T) {
-	run(t, traffic.EtcdPutDeleteLease, compacting(traffic.KeyValueMedium), killLeader, pauseLeader, killAny, replaceMember)
+	runEachFault(t, traffic.EtcdPutDeleteLease, compacting(traffic.KeyValueMedium))
 }
 
 func TestKubernetes(t *testing.T) {
-	run(t, traffic.Kubernetes, compacting(traffic.KeyValueHigh), killLeader, pauseLeader, killAny, replaceMember)
+	runEachFault(t, traffic.Kubernetes, compacting(traffic.KeyValueHigh))
 }
 
 func TestKubernetesCreateDelete(t *testing.T) {
-	run(t, traffic.KubernetesCreateDelete, compacting(traffic.KeyValueMedium), killLeader, pauseLeader, killAny, replaceMember)
+	runEachFault(t, traffic.KubernetesCreateDelete, compacting(traffic.KeyValueMedium))
 }
 
 // Without compaction: all watches are down at once, and must still see every revision afterwards.
 func TestClusterCrash(t *testing.T) {
 	profile := traffic.Profile{KeyValue: &traffic.KeyValueMedium, Watch: &traffic.WatchDefault}
-	run(t, traffic.EtcdPutDeleteLease, profile, killAll, killLeader, killAll)
+	run(t, traffic.EtcdPutDeleteLease, profile, killAll)
 }
 
 func compacting(keyValue traffic.KeyValue) traffic.Profile {
@@ -65,7 +65,15 @@ func compacting(keyValue traffic.KeyValue) traffic.Profile {
 // A fault returns when all members are running again.
 type fault func(context.Context, *testing.T, *e2e.EtcdProcessCluster)
 
-var killAny, replaceMember = upstream(failpoint.KillFailpoint), upstream(failpoint.MemberReplace)
+// runEachFault gives each fault a history of its own, as etcd does: the time to check one grows exponentially with the requests
+// whose outcome is unknown.
+func runEachFault(t *testing.T, requests traffic.Traffic, profile traffic.Profile) {
+	t.Run("KillLeader", func(t *testing.T) { run(t, requests, profile, killLeader) })
+	t.Run("PauseLeader", func(t *testing.T) { run(t, requests, profile, pauseLeader) })
+	for _, point := range []failpoint.Failpoint{failpoint.KillFailpoint, failpoint.MemberReplace} {
+		t.Run(point.Name(), func(t *testing.T) { run(t, requests, profile, upstream(point)) })
+	}
+}
 
 // upstream adapts those of etcd's failpoints that record no requests of their own.
 func upstream(point failpoint.Failpoint) fault {
@@ -95,7 +103,7 @@ func killAll(ctx context.Context, t *testing.T, cluster *e2e.EtcdProcessCluster)
 	require.NoError(t, cluster.Start(ctx))
 }
 
-func run(t *testing.T, requests traffic.Traffic, profile traffic.Profile, faults ...fault) {
+func run(t *testing.T, requests traffic.Traffic, profile traffic.Profile, inject fault) {
 	// BeforeTest changes to a temporary directory.
 	resultDirectory, err := filepath.Abs(".")
 	require.NoError(t, err)
@@ -108,7 +116,7 @@ func run(t *testing.T, requests traffic.Traffic, profile traffic.Profile, faults
 	defer cluster.Close()
 	cluster.Cfg.Logger = logger
 
-	reports := record(t, cluster, requests, profile, faults)
+	reports := record(t, cluster, requests, profile, inject)
 	assert.NoError(t, client.CheckEndOfTestHashKV(t.Context(), cluster))
 
 	history, err := committedHistory(reports)
@@ -116,15 +124,15 @@ func run(t *testing.T, requests traffic.Traffic, profile traffic.Profile, faults
 	config := validate.Config{ExpectRevisionUnique: requests.ExpectUniqueRevision()}
 	result := validate.ValidateAndReturnVisualize(logger, config, reports, history, linearizationTimeout)
 	if !assert.NoError(t, result.Error()) && result.Linearization.Status == validate.Failure {
-		assert.NoError(t, result.Linearization.Visualize(logger, filepath.Join(resultDirectory, "history.html")))
+		assert.NoError(t, result.Linearization.Visualize(logger, filepath.Join(resultDirectory, filepath.Base(t.Name())+".html")))
 	}
 	// A validator that did not run reports no error.
 	assert.Equal(t, validate.Success, result.Watch.Status)
 	assert.Equal(t, validate.Success, result.Serializable.Status)
 }
 
-// record runs the traffic while the faults are injected, and returns what all clients saw.
-func record(t *testing.T, cluster *e2e.EtcdProcessCluster, requests traffic.Traffic, profile traffic.Profile, faults []fault) []report.ClientReport {
+// record runs the traffic while the fault is injected, and returns what all clients saw.
+func record(t *testing.T, cluster *e2e.EtcdProcessCluster, requests traffic.Traffic, profile traffic.Profile, inject fault) []report.ClientReport {
 	ctx, cancel := context.WithTimeout(t.Context(), trafficTimeout)
 	defer cancel()
 	start, ids, logger := time.Now(), identity.NewIDProvider(), cluster.Cfg.Logger
@@ -140,15 +148,14 @@ func record(t *testing.T, cluster *e2e.EtcdProcessCluster, requests traffic.Traf
 	}()
 	injected := make(chan report.FailpointInjection, 1)
 	go func() {
-		// If a fault fails, the closed channel ends the traffic.
+		// If the fault fails, the closed channel ends the traffic.
 		defer close(injected)
 		time.Sleep(faultInterval)
-		first := time.Since(start)
-		for _, inject := range faults {
-			inject(ctx, t, cluster)
-			time.Sleep(faultInterval)
-		}
-		injected <- report.FailpointInjection{Start: first, End: time.Since(start) - faultInterval}
+		period := report.FailpointInjection{Start: time.Since(start)}
+		inject(ctx, t, cluster)
+		period.End = time.Since(start)
+		time.Sleep(faultInterval)
+		injected <- period
 	}()
 
 	lastRevision <- report.OperationsMaxRevision(traffic.SimulateTraffic(ctx, t, logger, cluster, profile, requests, injected, clients))
