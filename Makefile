@@ -39,10 +39,10 @@ run-cluster: ## start three members on ports 2379, 2389 and 2399
 test: ## run the tests that need no external tools; SEED=N selects other random cases
 	@$(ENVIRONMENT); $(TEST)
 
-# Without --ignored, the tests with object stores are only compiled: `make e2e-object-stores` runs them.
+# The tests with object stores and of upgrades are only compiled: `make e2e-object-stores` and `make e2e-upgrade` run them.
 .PHONY: test-all
 test-all: test ## then those beside etcd, with clients in other languages, a browser and helm
-	@$(ENVIRONMENT); tests/tools/install-all.sh >/dev/null; $(TEST) --test members --test charts -- --ignored; $(TEST) --test object_stores
+	@$(ENVIRONMENT); tests/tools/install-all.sh >/dev/null; $(TEST) --test members --test charts -- --ignored --skip upgrade::; $(TEST) --test object_stores
 
 .PHONY: check
 check: ## format, lints of Rust and shell, licences and dependencies; writes nothing

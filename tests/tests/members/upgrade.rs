@@ -16,13 +16,13 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30);
 const MEMBERS: usize = 3;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs programs of others"]
+#[ignore = "run by `make e2e-upgrade`"]
 async fn rocksdb_members_upgrade_and_downgrade_under_load() {
     within(TEST_TIMEOUT, upgrade_and_downgrade("rocksdb")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs programs of others"]
+#[ignore = "run by `make e2e-upgrade`"]
 async fn memory_members_upgrade_and_downgrade_under_load() {
     within(TEST_TIMEOUT, upgrade_and_downgrade("memory")).await;
 }
