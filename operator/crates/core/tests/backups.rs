@@ -114,7 +114,7 @@ fn end(purpose: &str, random: &mut StdRng) -> JobState {
 /// goes, and the artifact before it.
 #[test]
 fn each_backup_ends_and_leaves() {
-    for seed in metastore_mutations::seeds(HISTORIES) {
+    for seed in metastore_mutations::seeds(HISTORIES).with_regressions(&[14299682808861080638]) {
         let mut random = StdRng::seed_from_u64(seed);
         let mut world = World {
             spec: spec(),
@@ -138,7 +138,8 @@ fn each_backup_ends_and_leaves() {
                 if let Some(JobState::Failed(_)) = world.jobs.get("delete") {
                     world.jobs.remove("delete");
                 }
-                world.now += HOUR;
+                // The backoff between failed deletions grows to a week.
+                world.now += 7 * 24 * HOUR;
                 world.step(&mut random);
             }
         }
