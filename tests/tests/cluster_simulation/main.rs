@@ -66,6 +66,8 @@ const RUNS: u64 = 1;
 const FAILED_SEEDS: &[u64] = &[
     // A leader that had missed the commit of its own removal never exited.
     1573,
+    // A failed disk was reported as a violation of Raft's invariants.
+    170_501_993_838_227,
 ];
 /// How long `make simulate` runs by default.
 const EXPLORATION: Duration = Duration::from_secs(10 * 60);
