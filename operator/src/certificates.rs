@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::Secret;
 use kube::api::{Api, ObjectMeta};
 use kube::{Client, ResourceExt, api::PostParams};
 use metastore_operator_api::conditions::reasons;
-use metastore_operator_api::{OperatorAuthority, names};
+use metastore_operator_api::{OperatorCa, names};
 use metastore_operator_core::CertificatesObservation;
 use metastore_operator_resources::{Cluster, annotate, peer_names, server_names, string_map};
 use rcgen::{
@@ -62,7 +62,7 @@ impl Leaf {
     pub fn is_due(
         &self,
         secret: Option<&Secret>,
-        authority: Option<&Authority>,
+        authority: Option<&CertificateAuthority>,
         now: Timestamp,
         renewed_until: Timestamp,
     ) -> bool {
@@ -84,7 +84,7 @@ impl Leaf {
 }
 
 /// Settings of the built-in CA. `None` if it only signs peer certificates.
-fn authority_spec<'a>(cluster: &Cluster<'a>) -> Option<&'a OperatorAuthority> {
+fn authority_spec<'a>(cluster: &Cluster<'a>) -> Option<&'a OperatorCa> {
     let issuer = cluster.spec.tls.issuer.as_ref()?;
     issuer.operator_ca.as_ref()
 }
@@ -138,7 +138,7 @@ pub(crate) async fn observe(
     let mut authorities = BTreeMap::new();
     for name in authority_names(&leaves) {
         let secret = api.get_opt(name).await?;
-        let authority = secret.and_then(|secret| Authority::read(&secret).ok());
+        let authority = secret.and_then(|secret| CertificateAuthority::read(&secret).ok());
         authorities.extend(authority.map(|authority| (name, authority)));
     }
     for leaf in &leaves {
@@ -345,11 +345,11 @@ async fn authority(
     name: &str,
     leaves: &[&Leaf],
     now: Timestamp,
-) -> anyhow::Result<(Secret, Authority)> {
+) -> anyhow::Result<(Secret, CertificateAuthority)> {
     let trusted = current_trust_bundle(api, leaves).await?;
     let secret = match api.get_opt(name).await? {
         Some(secret) => {
-            let existing = Authority::read(&secret)?;
+            let existing = CertificateAuthority::read(&secret)?;
             let Some(after) = existing.rotate_if_displaced(trusted, cluster)? else {
                 return Ok((secret, existing));
             };
@@ -357,7 +357,7 @@ async fn authority(
             crate::kubernetes::merge(api, name, &change).await?
         }
         None => {
-            let (certificate, key) = new_authority(cluster)?;
+            let (certificate, key) = new_ca(cluster)?;
             let texts = match trusted {
                 None => vec![("ca.crt", certificate), ("ca.key", key)],
                 // As in any rotation, members must trust the new CA before it signs.
@@ -372,7 +372,7 @@ async fn authority(
             api.create(&PostParams::default(), &secret).await?
         }
     };
-    let authority = Authority::read(&secret)?;
+    let authority = CertificateAuthority::read(&secret)?;
     Ok((secret, authority))
 }
 
@@ -395,7 +395,7 @@ fn desired_rotation(cluster: &Cluster<'_>) -> i64 {
 /// A cluster's built-in CA, as stored in its Secret. It is rotated in steps, so that clients and members trust each
 /// other's certificates throughout.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Authority {
+pub struct CertificateAuthority {
     /// Certificate and key of the signing CA. An empty key marks an external CA that ours is about to replace.
     pub current: (String, String),
     /// The next CA, which is already trusted but not signing yet.
@@ -419,7 +419,7 @@ pub enum RotationStep {
     Forget,
 }
 
-impl Authority {
+impl CertificateAuthority {
     /// Reads the CA from its Secret.
     ///
     /// # Errors
@@ -502,7 +502,7 @@ impl Authority {
     pub fn after(&self, step: RotationStep, cluster: &Cluster<'_>) -> anyhow::Result<Self> {
         let mut after = self.clone();
         match step {
-            RotationStep::Introduce => after.next = Some(new_authority(cluster)?),
+            RotationStep::Introduce => after.next = Some(new_ca(cluster)?),
             RotationStep::Switch => {
                 if let Some(next) = after.next.take() {
                     let old = std::mem::replace(&mut after.current, next);
@@ -529,7 +529,7 @@ impl Authority {
         };
         Ok(Some(Self {
             current: (trusted, String::new()),
-            next: Some(new_authority(cluster)?),
+            next: Some(new_ca(cluster)?),
             previous: None,
             ..self.clone()
         }))
@@ -612,7 +612,7 @@ fn validity(certificate: &X509Certificate<'_>) -> Option<(Timestamp, Timestamp)>
 ///
 /// # Errors
 /// Fails if key generation or signing fails.
-pub fn new_authority(cluster: &Cluster<'_>) -> anyhow::Result<(String, String)> {
+pub fn new_ca(cluster: &Cluster<'_>) -> anyhow::Result<(String, String)> {
     let mut parameters = CertificateParams::new(Vec::<String>::new())?;
     parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     parameters.key_usages = vec![

@@ -41,7 +41,7 @@ pub mod testing {
     };
     pub use crate::backups::{backup_pass, schedule_pass, task_pass};
     pub use crate::certificates::{
-        Authority, Leaf, RotationStep, new_authority, renew_before, secret_object, sign,
+        CertificateAuthority, Leaf, RotationStep, new_ca, renew_before, secret_object, sign,
     };
     pub use crate::context::Context;
     pub use crate::identity::{data as identity_data, read as read_identity};

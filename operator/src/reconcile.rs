@@ -92,8 +92,8 @@ pub async fn pass(object: &MetaStoreCluster, context: &Context) -> anyhow::Resul
             return Err(report_observation_failure(&api, &name, &status_before, error, now).await);
         }
     };
-    let rival = assignment.as_ref().and_then(|assignment| assignment.rival(now));
-    observed.observation.rival = rival.map(ToOwned::to_owned);
+    let other_operator = assignment.as_ref().and_then(|assignment| assignment.other_operator(now));
+    observed.observation.other_operator = other_operator.map(ToOwned::to_owned);
     observed.observation.backed_off = context.backoff.lock().next_pass(&full_name);
     let may_roll = {
         let mut rollouts = context.rollouts.lock();

@@ -65,18 +65,18 @@ func fail(format string, arguments ...any) {
 	os.Exit(1)
 }
 
-// secure loads the TLS files. It returns nil if no CA is given.
-func secure(authority, certificate, key string) *tls.Config {
-	if authority == "" {
+// loadTLS loads the TLS files. It returns nil if no CA is given.
+func loadTLS(caFile, certificate, key string) *tls.Config {
+	if caFile == "" {
 		return nil
 	}
-	pem, err := os.ReadFile(authority)
+	pem, err := os.ReadFile(caFile)
 	if err != nil {
 		fail("cannot read -cacert: %v", err)
 	}
 	config := &tls.Config{RootCAs: x509.NewCertPool()}
 	if !config.RootCAs.AppendCertsFromPEM(pem) {
-		fail("no certificate in %s", authority)
+		fail("no certificate in %s", caFile)
 	}
 	if certificate != "" {
 		own, err := tls.LoadX509KeyPair(certificate, key)
@@ -110,7 +110,7 @@ var commands = map[string]func(context.Context, *check){
 
 func main() {
 	endpoints := flag.String("endpoints", "http://127.0.0.1:2379", "client URLs, separated by commas")
-	authority := flag.String("cacert", "", "CA bundle for the servers, for https URLs")
+	caFile := flag.String("cacert", "", "CA bundle for the servers, for https URLs")
 	certificate := flag.String("cert", "", "own certificate")
 	key := flag.String("key", "", "key of the client certificate")
 	user := flag.String("user", "", "name to log in with")
@@ -126,7 +126,7 @@ func main() {
 
 	config := clientv3.Config{
 		Endpoints:   strings.Split(*endpoints, ","),
-		TLS:         secure(*authority, *certificate, *key),
+		TLS:         loadTLS(*caFile, *certificate, *key),
 		DialTimeout: 5 * time.Second,
 		Logger:      zap.NewNop(),
 	}

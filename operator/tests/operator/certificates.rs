@@ -6,15 +6,15 @@ use jiff::Timestamp;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use metastore_operator::testing::{
-    Authority, Leaf, RotationStep, new_authority, renew_before, secret_object, sign,
+    CertificateAuthority, Leaf, RotationStep, new_ca, renew_before, secret_object, sign,
 };
-use metastore_operator_api::{CertManagerIssuer, ClusterSpec, OperatorAuthority, TlsIssuer};
+use metastore_operator_api::{CertManagerIssuer, ClusterSpec, OperatorCa, TlsIssuer};
 use metastore_operator_resources::{Cluster, Platform};
 
 fn with_cluster(rotation: i64, body: impl FnOnce(&Cluster<'_>)) {
     let mut spec = ClusterSpec::default();
     spec.tls.issuer = Some(TlsIssuer {
-        operator_ca: Some(OperatorAuthority { rotation, rotation_pause: "1h".into() }),
+        operator_ca: Some(OperatorCa { rotation, rotation_pause: "1h".into() }),
         ..TlsIssuer::default()
     });
     let platform = Platform {
@@ -46,9 +46,9 @@ fn new_certificate_is_not_immediately_due_for_renewal() {
     });
 }
 
-fn authority(cluster: &Cluster<'_>) -> Authority {
-    Authority {
-        current: new_authority(cluster).unwrap(),
+fn authority(cluster: &Cluster<'_>) -> CertificateAuthority {
+    CertificateAuthority {
+        current: new_ca(cluster).unwrap(),
         next: None,
         previous: None,
         rotation: 0,
@@ -65,7 +65,7 @@ fn leaf(names: &[&str]) -> Leaf {
     }
 }
 
-fn leaf_secret(authority: &Authority) -> Secret {
+fn leaf_secret(authority: &CertificateAuthority) -> Secret {
     let issuer = authority.issuer().unwrap();
     let (certificate, key) = sign(&leaf(&["c.n.svc"]), &issuer, Duration::from_secs(3600)).unwrap();
     let texts = [("tls.crt", certificate), ("tls.key", key), ("ca.crt", authority.trusted())];
@@ -113,13 +113,13 @@ fn ca_rotates_in_three_steps_with_delays() {
     with_cluster(1, |cluster| {
         let first = authority(cluster);
         // Each step round-trips the CA through its Secret.
-        let step = |before: &Authority, step: RotationStep, hours: i64| {
+        let step = |before: &CertificateAuthority, step: RotationStep, hours: i64| {
             let after = before.after(step, cluster).unwrap();
             let mut secret = after.change(None, cluster, later(hours));
             let data = secret["data"].as_object_mut().unwrap();
             data.retain(|_, value| !value.is_null());
             secret["metadata"]["resourceVersion"].take();
-            Authority::read(&serde_json::from_value(secret).unwrap()).unwrap()
+            CertificateAuthority::read(&serde_json::from_value(secret).unwrap()).unwrap()
         };
         assert_eq!(first.next_step(cluster, later(0)), Some(RotationStep::Introduce));
         let old_leaf = leaf_secret(&first);
@@ -169,13 +169,13 @@ fn members_trust_the_operator_ca_before_it_replaces_another_issuer() {
         let other = authority(&cluster);
         let mut presented = leaf_secret(&other);
         let leaf = leaf(&["c.n.svc"]);
-        let is_due = |presented: &Secret, authority: &Authority| {
+        let is_due = |presented: &Secret, authority: &CertificateAuthority| {
             leaf.is_due(Some(presented), Some(authority), later(0), later(30))
         };
         // The initial state of the CA when members already have certificates.
-        let both = Authority {
+        let both = CertificateAuthority {
             current: (other.current.0.clone(), String::new()),
-            next: Some(new_authority(&cluster).unwrap()),
+            next: Some(new_ca(&cluster).unwrap()),
             step_at: Some(later(0)),
             ..other.clone()
         };

@@ -194,8 +194,8 @@ async fn archived_history_supports_verify_restore_and_undo() {
         node.run(&node.job(|builder| builder.verify("test-restore", &source))).await
     };
     restore(&revision.to_string()).await.unwrap();
-    for moment in ["2001-01-01T00:00:00Z", "2201-01-01T00:00:00Z", "1000"] {
-        restore(moment).await.expect_err(moment);
+    for restore_point in ["2001-01-01T00:00:00Z", "2201-01-01T00:00:00Z", "1000"] {
+        restore(restore_point).await.expect_err(restore_point);
     }
 
     let admin = MemberClient::new(&node.member.endpoint(), "localhost", None).unwrap();

@@ -20,7 +20,7 @@ use crate::bucket::Bucket;
 use crate::format::{History, Lease};
 use crate::progress::ProgressLines;
 use crate::snapshot::{COMPACT_ROWS, Row, RowVisitor, Snapshot, scratch_file};
-use crate::text::Moment;
+use crate::text::RestorePoint;
 use crate::timeline::{Timeline, locate};
 
 const BUFFER_BYTES: usize = 1 << 20;
@@ -39,7 +39,7 @@ pub struct Flags {
     pub from: String,
     /// A revision, a time such as 2026-12-20T12:00:00Z, or an age such as 2h [default: the newest moment]
     #[arg(long, value_name = "MOMENT")]
-    at: Option<Moment>,
+    at: Option<RestorePoint>,
     /// Read only this timeline [default: the newest that has the moment]
     #[arg(long, value_name = "NUMBER")]
     timeline: Option<u32>,
@@ -94,7 +94,8 @@ pub async fn run(flags: Flags, bucket: &Bucket, scratch_dir: &Path) -> anyhow::R
         );
     }
     let (timeline, revision) = locate(&timelines, flags.at).await?;
-    let time_ms = if let Some(Moment::TimeMs(time_ms)) = flags.at { Some(time_ms) } else { None };
+    let time_ms =
+        if let Some(RestorePoint::TimeMs(time_ms)) = flags.at { Some(time_ms) } else { None };
     set_step("Downloading the snapshot".to_owned());
     let snapshot = timeline.download(revision, time_ms, scratch_dir).await?;
     let compact_revision =

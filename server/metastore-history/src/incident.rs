@@ -406,9 +406,9 @@ impl Detector {
         *edits = if is_near(*last, when, ROUTINE_MS) { *edits + 1 } else { 1 };
         *last = when;
         // A person at a terminal may well edit an object several times.
-        let is_person =
+        let is_interactive =
             candidate.by.as_ref().is_some_and(|by| by.starts_with("kubectl") || by == "helm");
-        if *edits > ROUTINE_EDITS && !is_person {
+        if *edits > ROUTINE_EDITS && !is_interactive {
             candidate.change.is_routine = true;
             self.routinely_edited.insert(key.clone());
         }

@@ -11,7 +11,7 @@ use crate::progress::ProgressLines;
 use crate::reader::Reader;
 use crate::selection::Selection;
 use crate::source::{self, Source};
-use crate::text::{self, DAY_MS, Moment, SECOND_MS, now_ms, printable};
+use crate::text::{self, DAY_MS, RestorePoint, SECOND_MS, now_ms, printable};
 
 /// The flags of `incidents`.
 #[derive(clap::Args)]
@@ -21,7 +21,7 @@ pub struct Flags {
     /// Begin at this revision, at a time such as 2026-12-20T12:00:00Z, or at an age such as 2h [default: 1d in an archive,
     /// otherwise the oldest revision]
     #[arg(long, value_name = "MOMENT")]
-    since: Option<Moment>,
+    since: Option<RestorePoint>,
     /// The JSON audit log of kube-apiserver, to show the user behind each incident
     #[arg(long, value_name = "FILE")]
     audit_log: Option<PathBuf>,
@@ -52,10 +52,10 @@ pub async fn run(
     let progress = ProgressLines::of("Searching the history");
     let audit = Audit::read(flags.audit_log.as_deref())?;
     let is_archive = matches!(reader.source, Source::Archive(_));
-    let since = flags.since.or(is_archive.then(|| Moment::TimeMs(now_ms() - DAY_MS)));
+    let since = flags.since.or(is_archive.then(|| RestorePoint::TimeMs(now_ms() - DAY_MS)));
     let start = match since {
-        Some(Moment::Revision(revision)) => revision,
-        Some(Moment::TimeMs(time_ms)) => reader.start_at(time_ms).await,
+        Some(RestorePoint::Revision(revision)) => revision,
+        Some(RestorePoint::TimeMs(time_ms)) => reader.start_at(time_ms).await,
         None => 1,
     };
     let mut detector = Detector::new(selection.registry.clone());
@@ -65,7 +65,7 @@ pub async fn run(
     drop(progress);
     let is_shown = |(incident, is_listed): &(Incident, bool)| {
         let is_recent = match since {
-            Some(Moment::TimeMs(since_ms)) => {
+            Some(RestorePoint::TimeMs(since_ms)) => {
                 incident.last.time_ms.is_none_or(|time_ms| time_ms >= since_ms)
             }
             _ => incident.last.revision >= start,
@@ -106,7 +106,7 @@ pub async fn run(
 
     let has_estimates = lines.iter().any(|line| line.is_time_estimated && line.time.is_some());
     let is_truncated = coverage.oldest > start.max(2)
-        && !matches!((since, coverage.first.time_ms), (Some(Moment::TimeMs(since_ms)), Some(first_ms)) if first_ms <= since_ms);
+        && !matches!((since, coverage.first.time_ms), (Some(RestorePoint::TimeMs(since_ms)), Some(first_ms)) if first_ms <= since_ms);
     let notes = [
         lines.is_empty().then(|| "no incidents found".to_owned()),
         has_estimates.then(|| "~: estimated from timestamps in the store".to_owned()),

@@ -13,7 +13,7 @@ use crate::kubernetes::{Object, Time};
 use crate::past::search_range;
 use crate::selection::Selection;
 use crate::source::{self, Source};
-use crate::text::{self, MINUTE_MS, Moment, printable, time};
+use crate::text::{self, MINUTE_MS, RestorePoint, printable, time};
 use crate::timeline::{MissingRevisions, Timeline};
 
 /// The flags of `log`.
@@ -24,7 +24,7 @@ pub struct Flags {
     /// Begin at this revision, at a time such as 2026-12-20T12:00:00Z, or an age such as 2h [default: the oldest
     /// revision]
     #[arg(long, value_name = "MOMENT")]
-    since: Option<Moment>,
+    since: Option<RestorePoint>,
     /// The JSON audit log of kube-apiserver, to show the user and the address of each request, including deletions
     #[arg(long, value_name = "FILE")]
     audit_log: Option<PathBuf>,
@@ -61,8 +61,8 @@ pub async fn run(
     json_output: bool,
 ) -> anyhow::Result<()> {
     let (first_revision, since_ms) = match flags.since {
-        Some(Moment::Revision(revision)) => (revision, 0),
-        Some(Moment::TimeMs(time_ms)) => (1, time_ms),
+        Some(RestorePoint::Revision(revision)) => (revision, 0),
+        Some(RestorePoint::TimeMs(time_ms)) => (1, time_ms),
         None => (1, 0),
     };
     let audit = Audit::read(flags.audit_log.as_deref())?;

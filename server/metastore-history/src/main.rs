@@ -51,7 +51,7 @@ use crate::kubernetes::Registry;
 use crate::progress::ProgressLines;
 use crate::reader::Reader;
 use crate::selection::{Selection, Subject};
-use crate::text::Moment;
+use crate::text::RestorePoint;
 
 /// Interval and timeout of keepalive pings. etcd refuses pings that are less than 5 s apart.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
@@ -121,7 +121,7 @@ enum Command {
         source: source::Flags,
         /// A revision, a time such as 2026-12-20T12:00:00Z, or an age such as 2h [default: just before the last deletion or edit]
         #[arg(long, value_name = "MOMENT")]
-        at: Option<Moment>,
+        at: Option<RestorePoint>,
         /// Do not mask the contents of Secrets
         #[arg(long)]
         show_secrets: bool,

@@ -17,7 +17,7 @@ use crate::reader::{Coverage, Reader, USE_FROM};
 use crate::saved;
 use crate::selection::{Selection, State, Subject, apply, detached, prefixed};
 use crate::source::Source;
-use crate::text::{HOUR_MS, Moment, SECOND_MS, now_ms, printable};
+use crate::text::{HOUR_MS, RestorePoint, SECOND_MS, now_ms, printable};
 
 /// A search begins this many revisions before an incident, so that it sees the incident's start.
 pub const MARGIN_REVISIONS: i64 = 10_000;
@@ -116,15 +116,15 @@ pub fn search_range(selection: &Selection) -> KeyRange {
 
 impl Search<'_> {
     /// Reads the keys at a moment, or by default just before the incident that affected them.
-    pub async fn past(&self, moment: Option<Moment>) -> anyhow::Result<Past> {
+    pub async fn past(&self, restore_point: Option<RestorePoint>) -> anyhow::Result<Past> {
         let Self { reader, selection, .. } = *self;
-        let mut past = match (&selection.subject, moment, reader.source) {
+        let mut past = match (&selection.subject, restore_point, reader.source) {
             (Subject::Incident(_) | Subject::Revert(_), Some(_), _) => {
                 bail!("{} has its own moment; omit --at", selection.text)
             }
             (Subject::Revert(writes), ..) => self.before_undo(writes).await?,
             (Subject::Incident(id), ..) => self.before_incident_id(*id).await?,
-            (_, Some(moment), _) => self.at(selection.clone(), moment).await?,
+            (_, Some(restore_point), _) => self.at(selection.clone(), restore_point).await?,
             (_, None, Source::Snapshot(snapshot)) => self.in_snapshot(snapshot.revision).await?,
             _ => self.before_last().await?,
         };
@@ -139,7 +139,7 @@ impl Search<'_> {
     }
 
     /// Reads a selection, the volumes of its claims, and the Leases of the API servers.
-    async fn at(&self, selection: Selection, moment: Moment) -> anyhow::Result<Past> {
+    async fn at(&self, selection: Selection, restore_point: RestorePoint) -> anyhow::Result<Past> {
         let registry = &self.selection.registry;
         let leases = registry.key("leases", API_SERVER_LEASES);
         let mut wider = selection.clone();
@@ -147,7 +147,7 @@ impl Search<'_> {
             wider.prefixes =
                 vec![registry.key(VOLUMES, ""), registry.key(SNAPSHOT_VOLUMES, ""), leases.clone()];
         }
-        let view = self.reader.view(&wider, moment).await?;
+        let view = self.reader.view(&wider, restore_point).await?;
         let mut past = Past::new(selection, view.revision, view.state);
         let selected = past.state.values().filter(|pair| past.selection.contains(&pair.key));
         let volumes: Vec<_> =
@@ -157,7 +157,7 @@ impl Search<'_> {
         past.api_servers.retain(|key, _| key.starts_with(&leases));
         past.state.retain(|key, _| past.selection.contains(key));
         past.timeline = view.timeline;
-        if let Moment::TimeMs(time_ms) = moment {
+        if let RestorePoint::TimeMs(time_ms) = restore_point {
             past.time_ms = Some(time_ms);
             let text = "without an archive, the revision is estimated from timestamps in the store, and can be a few seconds late";
             past.warnings.extend(view.timeline.is_none().then(|| text.to_owned()));
@@ -168,7 +168,7 @@ impl Search<'_> {
     /// Reads the newest revision of a snapshot. If the whole selection was deleted by then, it goes back to before the deletion.
     /// If the snapshot has another incident, it fails: only the user knows whether that is the accident.
     async fn in_snapshot(&self, newest: i64) -> anyhow::Result<Past> {
-        let past = self.at(self.selection.clone(), Moment::Revision(newest)).await?;
+        let past = self.at(self.selection.clone(), RestorePoint::Revision(newest)).await?;
         let is_deleted = match self.selection.root() {
             Some(root) => {
                 past.state.get(root).is_none_or(|pair| self.selection.registry.is_marked(pair))
@@ -284,7 +284,7 @@ impl Search<'_> {
                 cause: Some(format!(
                     "{} was {verb} at {}",
                     printable(&event.pair.key),
-                    moment(when)
+                    restore_point(when)
                 )),
                 time_ms: when.time_ms,
                 warnings: coverage.gaps,
@@ -300,7 +300,7 @@ impl Search<'_> {
         if !last_change.state.is_empty() && !selection.has_objects() {
             return Ok(last_change);
         }
-        match self.at(selection.clone(), Moment::Revision(last_change.revision)).await {
+        match self.at(selection.clone(), RestorePoint::Revision(last_change.revision)).await {
             Ok(past) => Ok(Past {
                 cause: last_change.cause,
                 time_ms: last_change.time_ms,
@@ -396,7 +396,7 @@ impl Search<'_> {
         let Self { selection, .. } = *self;
         let is_hit = incident.notable().any(|(key, _)| selection.contains(key));
         let what = incident.describe(&selection.registry, |key| !is_hit || selection.contains(key));
-        format!("incident/{} {what}, at {}", incident.id(), moment(incident.first))
+        format!("incident/{} {what}, at {}", incident.id(), restore_point(incident.first))
     }
 
     /// Reads the selected keys as they were just before an incident changed each of them.
@@ -424,7 +424,7 @@ impl Search<'_> {
 
         let cause = self.line(incident);
         let mut past = self
-            .at(chosen, Moment::Revision(incident.id() - 1))
+            .at(chosen, RestorePoint::Revision(incident.id() - 1))
             .await
             .with_context(|| cause.clone())?;
         let changes: Vec<_> =
@@ -625,6 +625,6 @@ impl Search<'_> {
 }
 
 /// Returns "TIME, revision 8".
-fn moment(when: When) -> String {
+fn restore_point(when: When) -> String {
     format!("{}revision {}", when.time().map(|time| time + ", ").unwrap_or_default(), when.revision)
 }

@@ -17,7 +17,7 @@ use crate::kubernetes::Registry;
 use crate::selection::{Selection, State, apply, detached};
 use crate::snapshot::Snapshot;
 use crate::source::Source;
-use crate::text::{Moment, SECOND_MS, time};
+use crate::text::{RestorePoint, SECOND_MS, time};
 use crate::timeline::{End, MissingRevisions, Timeline, locate};
 
 pub const USE_FROM: &str = "use --from with an archive or a snapshot file";
@@ -254,13 +254,17 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads the selected keys at a moment.
-    pub async fn view(&self, selection: &Selection, moment: Moment) -> anyhow::Result<View> {
-        let revision = match (self.source, moment) {
+    pub async fn view(
+        &self,
+        selection: &Selection,
+        restore_point: RestorePoint,
+    ) -> anyhow::Result<View> {
+        let revision = match (self.source, restore_point) {
             (Source::Archive(timelines), _) => {
-                return self.in_archive(timelines, selection, moment).await;
+                return self.in_archive(timelines, selection, restore_point).await;
             }
-            (_, Moment::TimeMs(time_ms)) => self.estimate_revision(time_ms).await?,
-            (_, Moment::Revision(revision)) => revision,
+            (_, RestorePoint::TimeMs(time_ms)) => self.estimate_revision(time_ms).await?,
+            (_, RestorePoint::Revision(revision)) => revision,
         };
         let state = match self.source {
             Source::Snapshot(snapshot) => {
@@ -316,11 +320,11 @@ impl<'a> Reader<'a> {
         &self,
         timelines: &[Timeline],
         selection: &Selection,
-        moment: Moment,
+        restore_point: RestorePoint,
     ) -> anyhow::Result<View> {
         let (newest, end) = timelines.last().zip(self.end).context("there is no timeline")?;
         let end = end.position.revision;
-        if let Moment::Revision(revision) = moment
+        if let RestorePoint::Revision(revision) = restore_point
             && !self.is_foreign()
         {
             if let Some(state) = self.in_cluster(selection, revision).await? {
@@ -333,7 +337,7 @@ impl<'a> Reader<'a> {
                 "revision {revision} is neither in the newest timeline nor in the cluster; wait for the archiver's next upload, or choose an older timeline with --timeline"
             );
         }
-        let (timeline, revision) = locate(timelines, Some(moment)).await?;
+        let (timeline, revision) = locate(timelines, Some(restore_point)).await?;
         let view = |state| View { revision, timeline: Some(timeline.number), state };
         if timeline.number == newest.number && self.continuity == Continuity::Continues {
             let forward_bytes = |file: &crate::bucket::SnapshotFile| {

@@ -104,7 +104,7 @@ impl Status {
     }
 
     pub fn lines(&self) -> Vec<String> {
-        let moment = |time: &Option<String>, revision: Option<i64>| {
+        let restore_point = |time: &Option<String>, revision: Option<i64>| {
             Some(format!("{} (revision {})", time.as_ref()?, revision?))
         };
         let mut lines = Vec::new();
@@ -115,9 +115,9 @@ impl Status {
             lines.push(format!(
                 "timeline {}: from {} until {}; {}, {}",
                 timeline.number,
-                moment(&timeline.from, timeline.from_revision)
+                restore_point(&timeline.from, timeline.from_revision)
                     .unwrap_or("its first snapshot, which is missing,".into()),
-                moment(&timeline.until, timeline.revision).unwrap_or_default(),
+                restore_point(&timeline.until, timeline.revision).unwrap_or_default(),
                 crate::text::count(timeline.snapshots, "snapshot"),
                 metastore_proto::human_bytes(timeline.bytes),
             ));

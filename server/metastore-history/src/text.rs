@@ -85,12 +85,12 @@ pub fn duration(text: &str) -> Result<Duration, String> {
 
 /// A point in time: a revision or a timestamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Moment {
+pub enum RestorePoint {
     Revision(i64),
     TimeMs(i64),
 }
 
-impl FromStr for Moment {
+impl FromStr for RestorePoint {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use futures::{StreamExt, stream};
-use metastore_object_stores::artifact::OTHER_KEY;
+use metastore_object_stores::artifact::WRONG_KEY;
 use tokio::time::timeout;
 
 use crate::bucket::{Bucket, ChangeFile, Heartbeat, SnapshotFile, TimelineStart, Unreadable};
 use crate::cluster::Cluster;
 use crate::format::{Changes, Event, History, Position};
 use crate::snapshot::Snapshot;
-use crate::text::{Moment, SECOND_MS, later, time};
+use crate::text::{RestorePoint, SECOND_MS, later, time};
 
 /// Files that are fetched ahead of the reader.
 const MAX_CONCURRENT_FETCHES: usize = 8;
@@ -150,7 +150,7 @@ impl Timeline {
                     Ok(Some(history)) => history,
                     Ok(None) => return Ok(None),
                     Err(error) if error.is::<Unreadable>() => {
-                        let is_other_key = error.to_string().contains(OTHER_KEY);
+                        let is_other_key = error.to_string().contains(WRONG_KEY);
                         damage = damage.max(Some((file.first_revision, error.to_string())));
                         if is_other_key { break } else { continue }
                     }
@@ -167,7 +167,7 @@ impl Timeline {
             .filter(|(first, _)| *first > revision)
             .map(|(_, cause)| Damage::Unreadable { revision, cause });
         if let Some(Damage::Unreadable { cause, .. }) = &damage {
-            ensure!(!cause.contains(OTHER_KEY), "{cause}; use the right --age-key-file");
+            ensure!(!cause.contains(WRONG_KEY), "{cause}; use the right --age-key-file");
         }
         match self.heartbeat {
             Some(heartbeat) if heartbeat.revision <= revision => {
@@ -417,14 +417,14 @@ impl Timeline {
 /// timelines can have the same revision; the newest one is used.
 pub async fn locate(
     timelines: &[Timeline],
-    moment: Option<Moment>,
+    restore_point: Option<RestorePoint>,
 ) -> anyhow::Result<(&Timeline, i64)> {
     let mut next: Option<&Timeline> = None;
     for timeline in timelines.iter().rev() {
-        let has_started = match moment {
+        let has_started = match restore_point {
             None => true,
-            Some(Moment::Revision(revision)) => timeline.oldest_revision() <= revision,
-            Some(Moment::TimeMs(time_ms)) => timeline.start.time_ms <= time_ms,
+            Some(RestorePoint::Revision(revision)) => timeline.oldest_revision() <= revision,
+            Some(RestorePoint::TimeMs(time_ms)) => timeline.start.time_ms <= time_ms,
         };
         if !has_started {
             next = Some(timeline);
@@ -433,12 +433,14 @@ pub async fn locate(
         let (end, damage) = timeline.end().await?;
         let last = end.position.revision;
         let newest_snapshot = timeline.snapshots.last().map_or(0, |snapshot| snapshot.revision);
-        match moment {
+        match restore_point {
             None if damage.is_none() => return Ok((timeline, last.max(newest_snapshot))),
-            Some(Moment::Revision(revision)) if revision <= last || revision == newest_snapshot => {
+            Some(RestorePoint::Revision(revision))
+                if revision <= last || revision == newest_snapshot =>
+            {
                 return Ok((timeline, revision));
             }
-            Some(Moment::TimeMs(time_ms)) if time_ms <= end.complete_ms => {
+            Some(RestorePoint::TimeMs(time_ms)) if time_ms <= end.complete_ms => {
                 return Ok((timeline, timeline.revision_at(time_ms, &end).await?));
             }
             _ => {}

@@ -31,7 +31,7 @@ use crate::reader::Reader;
 use crate::selection::{Selection, State, prefixed};
 use crate::snapshot::state_directory;
 use crate::source::{self, Source};
-use crate::text::{self, DAY_MS, Moment, count, now_ms, shell_word};
+use crate::text::{self, DAY_MS, RestorePoint, count, now_ms, shell_word};
 use crate::{bucket, diff, saved};
 
 /// Limits of one transaction, below a member's default limits. The keys are split into groups, each a nested transaction.
@@ -67,7 +67,7 @@ pub struct Flags {
     /// A revision, a time such as 2026-12-20T12:00:00Z, or an age such as 2h [default: just before the incident; in a snapshot file
     /// its newest revision]
     #[arg(long, value_name = "MOMENT")]
-    at: Option<Moment>,
+    at: Option<RestorePoint>,
     #[command(flatten)]
     options: Options,
     /// Only show the plan

@@ -181,8 +181,8 @@ async fn only_clients_with_a_valid_certificate_are_served() {
     let got = etcdctl(&endpoint, Some(ca), Some(&good), "get colour");
     assert_eq!(texts(&got), "colour\nblue\n");
 
-    let stranger = TestCa::new("strange authority");
-    let unknown = stranger.issue(dir, "unknown", request("eve"));
+    let outsider = TestCa::new("strange authority");
+    let unknown = outsider.issue(dir, "unknown", request("eve"));
     let expired = certificates.issuer.issue(dir, "expired", request("old").expired());
     let revoked = certificates.issuer.issue(dir, "revoked", request("lost").serial(0x1234));
     let wrong_use = certificates.issuer.issue(dir, "wrong-use", request("server").servers_only());
@@ -199,7 +199,7 @@ async fn only_clients_with_a_valid_certificate_are_served() {
     }
 
     // The client rejects a server certificate that its CA has not signed.
-    let other_ca = stranger.write(&dir.join("other-ca.pem"));
+    let other_ca = outsider.write(&dir.join("other-ca.pem"));
     let rejected = etcdctl(&endpoint, Some(&other_ca), Some(&good), "get colour");
     assert!(!rejected.status.success());
     // Plaintext on a TLS port.
@@ -368,8 +368,8 @@ async fn only_certificates_for_an_allowed_host_are_served() {
     let ca = Some(certificates.ca.as_path());
     let allowed = issue("welcome", &["b.example"]);
     assert_ok(&etcdctl(&member.endpoint(), ca, Some(&allowed), "get a"));
-    let stranger = issue("stranger", &["c.example"]);
-    let rejected = etcdctl(&member.endpoint(), ca, Some(&stranger), "get a");
+    let outsider = issue("stranger", &["c.example"]);
+    let rejected = etcdctl(&member.endpoint(), ca, Some(&outsider), "get a");
     assert!(!rejected.status.success());
     logged(
         &member,

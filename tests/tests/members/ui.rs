@@ -55,7 +55,7 @@ struct Appearance {
     /// As wide as a phone.
     is_narrow: bool,
     /// A device pixel ratio of 2, for screenshots.
-    is_sharp: bool,
+    is_high_dpi: bool,
 }
 
 impl Page {
@@ -81,7 +81,7 @@ impl Page {
         if !appearance.is_light {
             arguments.push("--force-dark-mode");
         }
-        if appearance.is_sharp {
+        if appearance.is_high_dpi {
             arguments.extend(["--force-device-scale-factor=2", "--hide-scrollbars"]);
         }
         let mut options = json!({
@@ -1667,7 +1667,8 @@ async fn the_guide_has_pictures_of_a_control_plane() {
     };
     within(TEST_TIMEOUT, async {
         let page =
-            Page::open_as(&address, Appearance { is_sharp: true, ..Appearance::default() }).await;
+            Page::open_as(&address, Appearance { is_high_dpi: true, ..Appearance::default() })
+                .await;
         page.wait_for_text("All is well.").await;
         page.screenshot("overview").await;
         page.press("gw").await;

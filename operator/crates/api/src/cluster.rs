@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::backup::{BackupStore, JobPods, ScratchSpec};
 use crate::cluster_status::ClusterStatus;
-use crate::history::{HistorySpec, MOMENT_PATTERN};
+use crate::history::{HistorySpec, RESTORE_POINT_PATTERN};
 use crate::scalars::{DurationText, QuantityText};
 use crate::shared::{LocalReference, RetainPolicy};
 
@@ -203,7 +203,7 @@ impl ClusterSpec {
             service_account_name: pods.service_account_name.clone(),
             labels: pods.labels.clone(),
             annotations: pods.annotations.clone(),
-            resources: jobs.resources.or(self.resources.clone().map(beside_members)),
+            resources: jobs.resources.or(self.resources.clone().map(with_small_requests)),
             node_selector: jobs.node_selector.unwrap_or_else(|| scheduling.node_selector.clone()),
             tolerations: jobs.tolerations.unwrap_or_else(|| scheduling.tolerations.clone()),
             pull_secrets: self.image.pull_secrets.clone(),
@@ -213,7 +213,7 @@ impl ClusterSpec {
 }
 
 /// Returns a member's limits with small requests, so that the Pod fits on a node next to a member.
-fn beside_members(of_member: ResourceRequirements) -> ResourceRequirements {
+fn with_small_requests(of_member: ResourceRequirements) -> ResourceRequirements {
     let requests = [("cpu", "50m"), ("memory", "64Mi")];
     let requests = requests.map(|(name, amount)| (name.to_owned(), Quantity(amount.to_owned())));
     ResourceRequirements { requests: Some(BTreeMap::from(requests)), ..of_member }
@@ -405,7 +405,7 @@ pub struct RestoreSource {
     pub history: Option<String>,
     /// The point to restore: a quoted revision, or a time such as `2026-12-20T12:00:00Z`. Defaults to the latest.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(regex(pattern = MOMENT_PATTERN), length(max = 64))]
+    #[schemars(regex(pattern = RESTORE_POINT_PATTERN), length(max = 64))]
     pub at: Option<String>,
 }
 
@@ -832,7 +832,7 @@ pub struct TlsIssuer {
     pub cert_manager: Option<CertManagerIssuer>,
     /// The operator manages a CA for this cluster, in the Secret `<cluster>-ca`.
     #[serde(rename = "operatorCA", skip_serializing_if = "Option::is_none")]
-    pub operator_ca: Option<OperatorAuthority>,
+    pub operator_ca: Option<OperatorCa>,
     /// Your own Secrets with `tls.crt`, `tls.key` and `ca.crt`. You are responsible for renewal.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub secrets: Option<GivenSecrets>,
@@ -866,7 +866,7 @@ fn default_issuer_kind() -> String {
 /// A CA managed by the operator.
 #[derive(JsonSchema, Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct OperatorAuthority {
+pub struct OperatorCa {
     /// Increment to rotate the CA. The operator also rotates it a year before it expires. Members first trust both
     /// CAs, then get certificates from the new one, and finally stop trusting the old one.
     #[serde(default)]
@@ -882,7 +882,7 @@ fn default_rotation_pause() -> DurationText {
     "24h".into()
 }
 
-impl Default for OperatorAuthority {
+impl Default for OperatorCa {
     fn default() -> Self {
         Self { rotation: 0, rotation_pause: default_rotation_pause() }
     }

@@ -9,7 +9,7 @@ use crate::backup::BackupStore;
 use crate::scalars::{DurationText, QuantityText};
 
 /// A revision, or a time in RFC 3339.
-pub(crate) const MOMENT_PATTERN: &str =
+pub(crate) const RESTORE_POINT_PATTERN: &str =
     r"^([0-9]+|[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9:.]+(Z|[-+][0-9]{2}:[0-9]{2}))$";
 
 /// The history archive, for point-in-time recovery.
@@ -102,7 +102,7 @@ pub struct UndoTask {
     /// The point to restore values from: a quoted revision or, with `spec.history`, a time such as
     /// `2026-12-20T12:00:00Z`. Defaults to just before the incident.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(regex(pattern = MOMENT_PATTERN), length(max = 64))]
+    #[schemars(regex(pattern = RESTORE_POINT_PATTERN), length(max = 64))]
     pub at: Option<String>,
     /// Limits the undo to Kubernetes objects in this namespace.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -77,7 +77,7 @@ pub struct Observation {
     /// The Kubernetes nodes. Empty if the operator may not read them, or has not yet.
     pub nodes: Vec<NodeObservation>,
     /// Namespace of a second operator installation that has requested the cluster, if any.
-    pub rival: Option<String>,
+    pub other_operator: Option<String>,
     /// Restarts caused by an operator upgrade must wait, because other clusters are being rolled.
     pub must_defer_rollout: bool,
     /// The desired member template, serialized. It excludes the quota, which depends on the volumes.

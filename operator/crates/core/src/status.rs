@@ -20,7 +20,7 @@ use crate::rules::rollout::{
 };
 use crate::schedule::window_is_open;
 use crate::step::{Context, Explanation, UNREACHABLE_TEXT};
-use crate::topology::{Domain, HOSTNAME, crowded_domains};
+use crate::topology::{Domain, HOSTNAME, domains_with_quorum};
 use crate::version::Version;
 
 /// A certificate this close to expiry should have been renewed long ago.
@@ -346,7 +346,7 @@ fn members_spread(context: &Context<'_>) -> ConditionDraft {
     if context.spec.scheduling.spread == Spread::Off || context.spec.replicas == 1 {
         return ConditionDraft::new(true, reasons::DISABLED, "members are not spread");
     }
-    match crowded_domains(context).first() {
+    match domains_with_quorum(context).first() {
         Some(Domain { key: HOSTNAME, value, .. }) => ConditionDraft::new(
             false,
             reasons::QUORUM_ON_ONE_NODE,
@@ -505,9 +505,9 @@ fn degraded(context: &Context<'_>, why: &Explanation, status: &ClusterStatus) ->
             format!("{}: {message}", slow.name),
         );
     }
-    if let Some(rival) = &observed.rival {
+    if let Some(other_operator) = &observed.other_operator {
         let message = format!(
-            "the operator is installed twice: another one has its Lease in the namespace {rival}; uninstall one of \
+            "the operator is installed twice: another one has its Lease in the namespace {other_operator}; uninstall one of \
              them"
         );
         return ConditionDraft::new(true, reasons::DUPLICATE_OPERATOR, message);

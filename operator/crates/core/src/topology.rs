@@ -42,7 +42,7 @@ fn voters_in<'a>(observed: &'a Observation, key: &str, value: &str) -> Vec<&'a M
 }
 
 /// Returns the domains that host a quorum, nodes first. A zone is ignored if it is the only one.
-pub(crate) fn crowded_domains<'a>(context: &Context<'a>) -> Vec<Domain<'a>> {
+pub(crate) fn domains_with_quorum<'a>(context: &Context<'a>) -> Vec<Domain<'a>> {
     let (observed, scheduling) = (context.observed, &context.spec.scheduling);
     let voters = voters(observed).len();
     if scheduling.spread == Spread::Off || voters < 3 {

@@ -86,12 +86,12 @@ pub fn user_wait_reason(
     }
     let status = cluster.status.as_ref();
     let mut conditions = status.into_iter().flat_map(|status| &status.conditions);
-    let obstacle = conditions.find(|condition| match condition.type_.as_str() {
+    let blocker = conditions.find(|condition| match condition.type_.as_str() {
         conditions::PAUSED => condition.status == "True",
         conditions::AVAILABLE => condition.status != "True",
         _ => false,
     })?;
-    let message = format!("waiting for {name}: {}", obstacle.message);
+    let message = format!("waiting for {name}: {}", blocker.message);
     Some((reasons::UNKNOWN, message))
 }
 

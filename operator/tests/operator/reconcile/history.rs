@@ -97,8 +97,8 @@ async fn plugin_applies_an_undo_plan_only_after_confirmation() {
         .unwrap();
     let at =
         |path: &String| harness.get(path)["spec"]["undo"]["at"].as_str()?.parse::<Timestamp>().ok();
-    let moment = harness.paths("metastoretasks").iter().find_map(at).unwrap();
-    assert_eq!(Timestamp::now().duration_since(moment).as_hours(), 2);
+    let restore_point = harness.paths("metastoretasks").iter().find_map(at).unwrap();
+    assert_eq!(Timestamp::now().duration_since(restore_point).as_hours(), 2);
     plugin_with_input(&harness, &["undo", "c", "prefix=a", "--exact"], "yes\n").await.unwrap();
     let [undo] = writing().try_into().unwrap();
     assert!(contains(&undo, &json!({"plannedAt": 80, "exact": true})), "{undo}");

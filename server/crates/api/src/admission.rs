@@ -53,12 +53,12 @@ pub enum AllowedClients {
 }
 
 /// Learner policy: only voting members serve the call.
-pub fn voters_only<Q>(_request: &Q) -> bool {
+pub fn voters_only<Req>(_request: &Req) -> bool {
     false
 }
 
 /// Learner policy: learners serve the call too.
-pub fn any_member<Q>(_request: &Q) -> bool {
+pub fn any_member<Req>(_request: &Req) -> bool {
     true
 }
 
@@ -179,14 +179,14 @@ impl Call {
     ///
     /// # Errors
     /// The error response to send if the request is malformed, over a limit or not permitted.
-    pub async fn begin<Q: Message + Default>(
+    pub async fn begin<Req: Message + Default>(
         services: Services,
         rpc: &'static Rpc,
         request: Request<RequestBody>,
         remote: Option<SocketAddr>,
-        on_learner: fn(&Q) -> bool,
+        on_learner: fn(&Req) -> bool,
         clients: AllowedClients,
-    ) -> Result<(Self, Q), Box<Response<ResponseBody>>> {
+    ) -> Result<(Self, Req), Box<Response<ResponseBody>>> {
         let reject = |status: Status| Box::new(call::failure(status));
         let (parts, body) = request.into_parts();
         let message =
@@ -212,7 +212,7 @@ impl Call {
                 }
             },
         };
-        let request: Q = call::decode(&message).map_err(reject)?;
+        let request: Req = call::decode(&message).map_err(reject)?;
         // As in grpc-go, an undecodable request is not counted as a call.
         let mut counted = CountedCall::start(rpc, &parts.headers);
         counted.received(1, message.len());
@@ -273,9 +273,9 @@ impl Call {
     }
 
     /// Responds to the client.
-    pub fn end<A: Message + 'static>(
+    pub fn end<Resp: Message + 'static>(
         mut self,
-        response: Result<A, Status>,
+        response: Result<Resp, Status>,
     ) -> Response<ResponseBody> {
         let elapsed = self.started.elapsed();
         if elapsed > self.services.options().warning_duration {
@@ -385,19 +385,19 @@ impl StreamCall {
 }
 
 /// Serves a server-streaming call. `open` creates the response stream.
-pub async fn serve_stream<Q, A, F>(
+pub async fn serve_stream<Req, Resp, F>(
     services: Services,
     rpc: &'static Rpc,
     request: Request<RequestBody>,
     remote: Option<SocketAddr>,
-    on_learner: fn(&Q) -> bool,
+    on_learner: fn(&Req) -> bool,
     clients: AllowedClients,
-    open: fn(StreamCall, Q) -> F,
+    open: fn(StreamCall, Req) -> F,
 ) -> Response<ResponseBody>
 where
-    Q: Message + Default + 'static,
-    A: Message + 'static,
-    F: Future<Output = Result<BoxStream<'static, Result<A, Status>>, Status>> + Send + 'static,
+    Req: Message + Default + 'static,
+    Resp: Message + 'static,
+    F: Future<Output = Result<BoxStream<'static, Result<Resp, Status>>, Status>> + Send + 'static,
 {
     let mut request = request;
     let reservation = match reserve_stream(&services, &request, remote) {
@@ -408,7 +408,7 @@ where
         request.extensions_mut().insert(ClientAddress(remote));
     }
     let bytes_max = services.options().receive_bytes_max;
-    let service = service_fn(move |request: tonic::Request<Q>| {
+    let service = service_fn(move |request: tonic::Request<Req>| {
         let services = services.clone();
         async move {
             let (metadata, extensions, request) = request.into_parts();
@@ -420,7 +420,7 @@ where
         }
     });
     let response = counters::observe(rpc, request, |request| async move {
-        Grpc::new(SmallBufferCodec::<A, Q>::default())
+        Grpc::new(SmallBufferCodec::<Resp, Req>::default())
             .apply_max_message_size_config(Some(bytes_max), None)
             .server_streaming(service, request)
             .await

@@ -32,14 +32,14 @@ pub fn request_message(message: &[u8]) {
 }
 
 /// Decodes a request and asserts that it round-trips.
-fn request<Q>(message: &Bytes) -> Option<Q>
+fn request<Req>(message: &Bytes) -> Option<Req>
 where
-    Q: Message + Default + PartialEq + std::fmt::Debug,
+    Req: Message + Default + PartialEq + std::fmt::Debug,
 {
-    let request: Q = call::decode(message).ok()?;
+    let request: Req = call::decode(message).ok()?;
     let encoded = Bytes::from(request.encode_to_vec());
     assert_eq!(encoded.len(), request.encoded_len());
-    let decoded = Q::decode(encoded).expect("our own message");
+    let decoded = Req::decode(encoded).expect("our own message");
     assert!(decoded == request, "{request:?} became {decoded:?}");
     Some(request)
 }

@@ -6,7 +6,7 @@ use std::time::Instant;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use metastore_keyspace::auth::Credentials;
-use metastore_member::scrub::Pace;
+use metastore_member::scrub::ScrubRate;
 use metastore_proto::RequestError;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::alarm_request::AlarmAction;
@@ -72,7 +72,7 @@ pub async fn defragment(
 }
 
 pub async fn scrub(call: &Call, _: ScrubRequest) -> Result<ScrubResponse, Status> {
-    Ok(call.member().scrub(Pace::Limited).await?)
+    Ok(call.member().scrub(ScrubRate::Limited).await?)
 }
 
 pub async fn hash(call: &Call, _: HashRequest) -> Result<HashResponse, Status> {

@@ -274,10 +274,10 @@ impl Cluster {
     /// # Errors
     /// The cluster's status, `Unavailable` if no endpoint responded, or `Internal` if the response is malformed. After
     /// `Unavailable`, a write may have been executed unless [`is_unsent`] holds.
-    pub async fn invoke<Q, A>(&self, path: &str, message: &Q) -> Result<A, Status>
+    pub async fn invoke<Req, Resp>(&self, path: &str, message: &Req) -> Result<Resp, Status>
     where
-        Q: Message,
-        A: Message + Default,
+        Req: Message,
+        Resp: Message + Default,
     {
         self.invoke_at(None, path, message).await
     }
@@ -286,15 +286,15 @@ impl Cluster {
     ///
     /// # Errors
     /// The cluster's status, `Unavailable` if no endpoint responded, or `Internal` if the response is malformed.
-    pub async fn invoke_at<Q, A>(
+    pub async fn invoke_at<Req, Resp>(
         &self,
         first: Option<&str>,
         path: &str,
-        message: &Q,
-    ) -> Result<A, Status>
+        message: &Req,
+    ) -> Result<Resp, Status>
     where
-        Q: Message,
-        A: Message + Default,
+        Req: Message,
+        Resp: Message + Default,
     {
         let request = request(path, &HeaderMap::new(), one_message(message));
         let timeout = self.0.options.failover_timeout.filter(|_| first.is_none());
@@ -315,15 +315,15 @@ impl Cluster {
 
     /// Like [`Self::invoke`], for a request that cannot fail over once sent. Returns `None` if its endpoint transfers
     /// almost nothing for a full `timeout`.
-    pub async fn write<Q, A>(
+    pub async fn write<Req, Resp>(
         &self,
         timeout: Duration,
         path: &str,
-        message: &Q,
-    ) -> Option<Result<A, Status>>
+        message: &Req,
+    ) -> Option<Result<Resp, Status>>
     where
-        Q: Message,
-        A: Message + Default,
+        Req: Message,
+        Resp: Message + Default,
     {
         let chosen = ChosenEndpoint::default();
         let mut request = request(path, &HeaderMap::new(), one_message(message));
@@ -364,7 +364,7 @@ impl Cluster {
         request: Request<Body>,
     ) -> Result<Bytes, Status> {
         let (response, _) = self.send(first, timeout, request, true).await?;
-        responses(response).only().await
+        responses(response).single_message().await
     }
 
     /// Opens a watch, which ends if its member loses the leader.
@@ -442,7 +442,7 @@ impl Cluster {
             }
             Err(status) => return Err(status),
         };
-        let response: AuthenticateResponse = decode(responses(response).only().await?)?;
+        let response: AuthenticateResponse = decode(responses(response).single_message().await?)?;
         let token = header_of(&response.token).map_err(Status::internal)?;
         *self.0.token.lock() = Some(token);
         *has_response = true;

@@ -578,12 +578,12 @@ impl Consensus {
         self.inner.leadership.membership().voter_ids().collect()
     }
 
-    /// Reads and verifies the whole log on disk, calling `pace` with the size of each read. Blocks.
+    /// Reads and verifies the whole log on disk, calling `throttle` with the size of each read. Blocks.
     ///
     /// # Errors
     /// `InvalidData` if it is corrupt, which is also reported to [`ConsensusOptions::health`].
-    pub fn verify_log(&self, pace: &mut dyn FnMut(usize)) -> io::Result<()> {
-        self.inner.log.verify(pace)
+    pub fn verify_log(&self, throttle: &mut dyn FnMut(usize)) -> io::Result<()> {
+        self.inner.log.verify(throttle)
     }
 
     /// Whether [`ConsensusOptions::random_seed`] is set.

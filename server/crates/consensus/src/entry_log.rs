@@ -26,11 +26,11 @@ pub trait EntryLog: Send + Sync + 'static {
     /// `NotFound` if `from` is not in the log, and `InvalidData` if the log is corrupt. Anything else is a disk
     /// failure.
     fn read(&self, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<LogEntry>>;
-    /// Reads and verifies the whole log on disk, calling `pace` with the size of each read.
+    /// Reads and verifies the whole log on disk, calling `throttle` with the size of each read.
     ///
     /// # Errors
     /// `InvalidData` if the log is corrupt. Anything else is a disk failure.
-    fn verify(&self, _pace: &mut dyn FnMut(usize)) -> io::Result<()> {
+    fn verify(&self, _throttle: &mut dyn FnMut(usize)) -> io::Result<()> {
         Ok(())
     }
     /// Whether reading this entry needs disk I/O.
@@ -83,8 +83,8 @@ impl EntryLog for RaftLog {
         self.read(from, to, max_bytes).map_err(read_error)
     }
 
-    fn verify(&self, pace: &mut dyn FnMut(usize)) -> io::Result<()> {
-        self.verify(pace).map_err(read_error)
+    fn verify(&self, throttle: &mut dyn FnMut(usize)) -> io::Result<()> {
+        self.verify(throttle).map_err(read_error)
     }
 
     fn is_only_on_disk(&self, index: u64) -> bool {

@@ -223,8 +223,8 @@ impl EntryLog for Invariants {
         self.log.read(from, to, max_bytes).inspect_err(|error| self.report_corruption(error))
     }
 
-    fn verify(&self, pace: &mut dyn FnMut(usize)) -> io::Result<()> {
-        self.log.verify(pace).inspect_err(|error| self.report_corruption(error))
+    fn verify(&self, throttle: &mut dyn FnMut(usize)) -> io::Result<()> {
+        self.log.verify(throttle).inspect_err(|error| self.report_corruption(error))
     }
 
     fn is_only_on_disk(&self, index: u64) -> bool {

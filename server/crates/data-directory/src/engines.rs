@@ -185,7 +185,7 @@ impl EngineDirectory {
         Ok(Arc::new(engine.on_corruption(move |error| health.check(error))))
     }
 
-    /// Verifies every checksum of the snapshot in `directory`, and returns its applied state. Calls `pace` with the
+    /// Verifies every checksum of the snapshot in `directory`, and returns its applied state. Calls `throttle` with the
     /// size of each read.
     ///
     /// # Errors
@@ -193,13 +193,13 @@ impl EngineDirectory {
     pub fn verify(
         &self,
         directory: &Path,
-        pace: &mut dyn FnMut(usize),
+        throttle: &mut dyn FnMut(usize),
     ) -> Result<AppliedState, EngineError> {
         let verify = match self.kind {
             EngineKind::RocksDb => metastore_store_rocksdb::verify_checkpoint,
             EngineKind::Memory => MemoryEngine::verify_checkpoint,
         };
-        decode_row(verify(directory, Table::Meta, APPLIED_KEY, pace)?)
+        decode_row(verify(directory, Table::Meta, APPLIED_KEY, throttle)?)
     }
 
     /// Verifies the files of the live `engine`. Uses a checkpoint, because the engine would read from its caches.
@@ -209,14 +209,14 @@ impl EngineDirectory {
     pub fn verify_live(
         &self,
         engine: &dyn Engine,
-        pace: &mut dyn FnMut(usize),
+        throttle: &mut dyn FnMut(usize),
     ) -> Result<(), EngineError> {
         if !engine.is_persistent() {
             return Ok(());
         }
         let checkpoint = self.unfinished_directory();
         let verified = (engine.checkpoint(&checkpoint, Table::Meta, APPLIED_KEY))
-            .and_then(|_| self.verify(&checkpoint, pace));
+            .and_then(|_| self.verify(&checkpoint, throttle));
         let removed = remove_directory(&checkpoint);
         verified.and(removed)
     }

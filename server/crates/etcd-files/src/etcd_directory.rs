@@ -65,7 +65,7 @@ impl EtcdDirectory {
         let database = self.open_database()?;
         let index = consistent_index(&database)?;
         let log = EtcdLog::read(&self.log_directory, index, is_cluster_request)?;
-        if log.ends_torn {
+        if log.has_torn_tail {
             tracing::warn!(
                 path = %self.log_directory.display(),
                 "the last record of etcd's log is incomplete: it was never acknowledged and is left out"

@@ -34,7 +34,7 @@ pub fn members_at(
     let snapshot = EtcdSnapshot::newest(snapshot_directory, index)?.unwrap_or_default();
     let mut replayed = match snapshot.index {
         0 => Directory::default(),
-        _ => read_version_2_store(&snapshot)?,
+        _ => read_v2_store(&snapshot)?,
     };
     let next = snapshot.index + 1;
     let covered = log.earlier.partition_point(|entry| entry.index < Some(next));
@@ -99,12 +99,12 @@ pub fn read_members(database: &BoltFile) -> Result<Directory, ImportError> {
 /// A node of etcd's v2 store.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-struct Version2Node {
+struct V2Node {
     value: String,
-    children: Option<BTreeMap<String, Version2Node>>,
+    children: Option<BTreeMap<String, V2Node>>,
 }
 
-impl Version2Node {
+impl V2Node {
     /// The children of a directory. Empty if it does not exist.
     fn list(&self, path: &[&str]) -> impl Iterator<Item = (&String, &Self)> {
         let found = path.iter().try_fold(self, |node, name| node.get(name));
@@ -118,18 +118,18 @@ impl Version2Node {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Version2Store {
-    root: Version2Node,
+struct V2Store {
+    root: V2Node,
 }
 
 /// The members in a v2 store snapshot.
-fn read_version_2_store(snapshot: &EtcdSnapshot) -> Result<Directory, ImportError> {
+fn read_v2_store(snapshot: &EtcdSnapshot) -> Result<Directory, ImportError> {
     let damaged = |what: &dyn std::fmt::Display| {
         let index = snapshot.index;
         ImportError::Rejected(format!("etcd's snapshot of entry {index} is damaged ({what})"))
     };
-    let store: Version2Store =
-        serde_json::from_slice(&snapshot.version_2_store).map_err(|error| damaged(&error))?;
+    let store: V2Store =
+        serde_json::from_slice(&snapshot.v2_store).map_err(|error| damaged(&error))?;
     let root = &store.root;
     let read_id = |text: &str| u64::from_str_radix(text, 16).map_err(|error| damaged(&error));
     let mut directory = Directory::default();

@@ -51,7 +51,7 @@ impl EtcdOutput {
             member_id: self.member_id,
             cluster_id: self.cluster_id,
             members: self.members.iter().map(|member| (member.id, to_json(member))).collect(),
-            version_2_store: self.version_2_store(),
+            v2_store: self.v2_store(),
         };
         log.write(log_directory, snapshot_directory)?;
         Ok(())
@@ -148,7 +148,7 @@ impl EtcdOutput {
     }
 
     /// The members as a v2 store, which etcd's snapshot files still contain.
-    fn version_2_store(&self) -> Vec<u8> {
+    fn v2_store(&self) -> Vec<u8> {
         let node = |path: &str, value: String, children: Value| {
             json!({
                 "Path": path,

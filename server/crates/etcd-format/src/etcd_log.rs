@@ -161,7 +161,7 @@ pub struct EtcdSnapshot {
     /// That entry's term.
     pub term: u64,
     /// etcd's v2 store as JSON, which holds the members.
-    pub version_2_store: Bytes,
+    pub v2_store: Bytes,
 }
 
 impl EtcdSnapshot {
@@ -196,7 +196,7 @@ impl EtcdSnapshot {
         Some(Self {
             index: metadata.index?,
             term: metadata.term?,
-            version_2_store: snapshot.data.unwrap_or_default(),
+            v2_store: snapshot.data.unwrap_or_default(),
         })
     }
 }
@@ -223,7 +223,7 @@ pub struct EtcdLog {
     /// The newest snapshot that the member had according to the log.
     pub snapshot_index: u64,
     /// Whether the last record is torn: etcd crashed while writing it, so it was never acknowledged.
-    pub ends_torn: bool,
+    pub has_torn_tail: bool,
 }
 
 impl EtcdLog {
@@ -248,7 +248,7 @@ impl EtcdLog {
                 log.add(record, after, should_keep, &file)?;
             }
             checksum = file.checksum;
-            log.ends_torn = file.torn;
+            log.has_torn_tail = file.torn;
         }
         if log.member_id == 0 {
             return Err(FileError::Foreign {
@@ -501,7 +501,7 @@ pub struct NewEtcdLog {
     /// All voters with their JSON form. The log gets one ConfChange for each.
     pub members: Vec<(u64, Vec<u8>)>,
     /// The v2 store for etcd's snapshot file.
-    pub version_2_store: Vec<u8>,
+    pub v2_store: Vec<u8>,
 }
 
 impl NewEtcdLog {
@@ -522,7 +522,7 @@ impl NewEtcdLog {
         };
         self.write_log(log_directory, &members)?;
         let snapshot = RaftSnapshot {
-            data: Some(self.version_2_store.clone().into()),
+            data: Some(self.v2_store.clone().into()),
             metadata: Some(RaftSnapshotMetadata {
                 members: Some(members),
                 index: Some(index),

@@ -187,7 +187,7 @@ mod log {
             member_id: 7,
             cluster_id: 9,
             members: vec![(7, b"{\"id\":7}".to_vec()), (8, b"{\"id\":8}".to_vec())],
-            version_2_store: b"{}".to_vec(),
+            v2_store: b"{}".to_vec(),
         };
         new.write(&log, &snapshots).expect("the directory is writable");
         let file = log.join("0000000000000000-0000000000000000.wal");
@@ -205,7 +205,7 @@ mod log {
             assert_eq!(read.term_at, (after > 0).then_some(1));
             assert_eq!(read.state.commit, Some(2));
             assert_eq!(read.snapshot_index, 2);
-            assert!(!read.ends_torn);
+            assert!(!read.has_torn_tail);
         }
     }
 
@@ -227,7 +227,7 @@ mod log {
         assert!(damaged > 0, "checksums cover the records");
         std::fs::write(&file, &intact[..end - 9]).expect("the file is accessible");
         let read = EtcdLog::read(&log, 0, |_| true).expect("a log that ends early");
-        assert!(read.ends_torn);
+        assert!(read.has_torn_tail);
         std::fs::remove_file(&file).expect("the file is accessible");
         let error = EtcdLog::read(&log, 0, |_| true).expect_err("no log");
         assert!(error.to_string().contains("it has no .wal files"), "{error}");

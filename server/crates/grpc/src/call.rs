@@ -123,8 +123,8 @@ pub fn unknown_rpc(path: &str) -> Response<ResponseBody> {
 ///
 /// # Errors
 /// `Internal`, with grpc-go's text, if the message is malformed.
-pub fn decode<Q: Message + Default>(message: &Bytes) -> Result<Q, Status> {
-    Q::decode(message.clone())
+pub fn decode<Req: Message + Default>(message: &Bytes) -> Result<Req, Status> {
+    Req::decode(message.clone())
         .or_else(|_| decode_known_fields(message))
         .map_err(|error| Status::internal(format!("grpc: error unmarshalling request: {error}")))
 }
@@ -134,8 +134,8 @@ pub fn decode<Q: Message + Default>(message: &Bytes) -> Result<Q, Status> {
 ///
 /// # Errors
 /// If the bytes are not valid protobuf.
-fn decode_known_fields<Q: Message + Default>(message: &Bytes) -> Result<Q, prost::DecodeError> {
-    let mut request = Q::default();
+fn decode_known_fields<Req: Message + Default>(message: &Bytes) -> Result<Req, prost::DecodeError> {
+    let mut request = Req::default();
     let mut rest = message.clone();
     while rest.has_remaining() {
         let before = rest.clone();
@@ -144,7 +144,7 @@ fn decode_known_fields<Q: Message + Default>(message: &Bytes) -> Result<Q, prost
         let field = before.slice(..before.len() - rest.len());
         // A single field is itself a valid message, so decode and merge them one by one. A length-delimited field that
         // fails to decode is a corrupt nested message.
-        match Q::decode(field.clone()) {
+        match Req::decode(field.clone()) {
             Ok(_) => request.merge(field)?,
             Err(error) if wire_type == WireType::LengthDelimited => return Err(error),
             Err(_) => {}

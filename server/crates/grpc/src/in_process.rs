@@ -57,14 +57,14 @@ impl<S: Callee> Caller<S> {
     ///
     /// # Errors
     /// The status that a client would get, or `Internal` if the response is malformed.
-    pub async fn unary<Q, A>(&self, path: &'static str, request: &Q) -> Result<A, Status>
+    pub async fn unary<Req, Resp>(&self, path: &'static str, request: &Req) -> Result<Resp, Status>
     where
-        Q: Message,
-        A: Message + Default,
+        Req: Message,
+        Resp: Message + Default,
     {
         let mut responses = self.call(path, one_message(request)).await;
-        let message = responses.only().await?;
-        A::decode(message).map_err(|error| Status::internal(error.to_string()))
+        let message = responses.single_message().await?;
+        Resp::decode(message).map_err(|error| Status::internal(error.to_string()))
     }
 
     /// A call with a stream of framed messages as its body.
@@ -117,7 +117,7 @@ impl Responses {
     ///
     /// # Errors
     /// The call's status, or `Internal` if there is not exactly one message.
-    pub async fn only(&mut self) -> Result<Bytes, Status> {
+    pub async fn single_message(&mut self) -> Result<Bytes, Status> {
         let message = self
             .next_message()
             .await

@@ -20,7 +20,7 @@ const FILE_NAME: &str = "reserve";
 /// Enough for a log segment and a memtable flush.
 const WORKING_BYTES: u64 = 128 << 20;
 /// No reserve is created above this much free space, so that copies of the directory do not include it.
-const AMPLE_BYTES: u64 = 4 << 30;
+const SKIP_ABOVE_FREE_BYTES: u64 = 4 << 30;
 /// How often the free space is checked.
 const INTERVAL: Duration = Duration::from_millis(250);
 
@@ -52,7 +52,7 @@ fn replenish(member_directory: &Path) -> io::Result<bool> {
         return Ok(false);
     }
     let (free, bytes) = free_and_reserve_bytes(member_directory)?;
-    if (bytes + WORKING_BYTES..AMPLE_BYTES).contains(&free) {
+    if (bytes + WORKING_BYTES..SKIP_ABOVE_FREE_BYTES).contains(&free) {
         fallocate(File::create(&path)?, FallocateFlags::empty(), 0, bytes)?;
     }
     Ok(free < bytes / 4 * 3)

@@ -38,7 +38,7 @@ const BURST_BYTES: usize = 16 * 1024;
 
 /// How fast a scrub reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Pace {
+pub enum ScrubRate {
     /// At `--scrub-bytes-per-second`.
     Limited,
     /// Unthrottled, because another member is waiting for the result.
@@ -59,21 +59,21 @@ impl Member {
     ///
     /// # Errors
     /// The I/O error if the scrub cannot complete, for example on a full disk. `Stopped` if its thread has died.
-    pub async fn scrub(self: &Arc<Self>, pace: Pace) -> Result<ScrubResponse, RequestError> {
+    pub async fn scrub(self: &Arc<Self>, rate: ScrubRate) -> Result<ScrubResponse, RequestError> {
         if !self.options.has_threads {
-            return self.scrub_blocking(Pace::Urgent);
+            return self.scrub_blocking(ScrubRate::Urgent);
         }
         let (member, (done, result)) = (Arc::clone(self), oneshot::channel());
         // Avoid the blocking pool, because runtime shutdown would wait for the scrub.
         let thread = thread::Builder::new().name("scrub".to_owned());
         thread
-            .spawn(move || drop(done.send(member.scrub_blocking(pace))))
+            .spawn(move || drop(done.send(member.scrub_blocking(rate))))
             .map_err(|error| RequestError::Unknown(format!("cannot start a scrub: {error}")))?;
         result.await.unwrap_or(Err(EtcdError::Stopped.into()))
     }
 
-    fn scrub_blocking(&self, pace: Pace) -> Result<ScrubResponse, RequestError> {
-        let urgency = usize::from(pace == Pace::Urgent);
+    fn scrub_blocking(&self, rate: ScrubRate) -> Result<ScrubResponse, RequestError> {
+        let urgency = usize::from(rate == ScrubRate::Urgent);
         self.scrubs.urgent.fetch_add(urgency, Ordering::Relaxed);
         let running = self.scrubs.running.lock();
         let (started, known) = (Instant::now(), self.health.corruption());
@@ -92,9 +92,12 @@ impl Member {
     }
 
     /// Returns the first corruption found. It is also recorded, and a corrupt snapshot is rebuilt immediately.
-    fn verify_storage(&self, pace: &mut dyn FnMut(usize)) -> Result<Option<String>, RequestError> {
+    fn verify_storage(
+        &self,
+        throttle: &mut dyn FnMut(usize),
+    ) -> Result<Option<String>, RequestError> {
         let engines = self.state_machine.engines();
-        match engines.verify_live(&*self.keyspace.reader().engine(), pace) {
+        match engines.verify_live(&*self.keyspace.reader().engine(), throttle) {
             Err(error) if error.is_corruption() => {
                 let reason =
                     format!("a checkpoint of the live store failed its verification: {error}");
@@ -104,7 +107,7 @@ impl Member {
             result => result?,
         }
         let consensus = &self.replication.consensus;
-        match consensus.verify_log(pace) {
+        match consensus.verify_log(throttle) {
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                 return Ok(Some(error.to_string()));
             }
@@ -113,7 +116,7 @@ impl Member {
         let Some(snapshot) = self.state_machine.current_snapshot() else {
             return Ok(None);
         };
-        let reason = match engines.verify(&snapshot.directory, pace) {
+        let reason = match engines.verify(&snapshot.directory, throttle) {
             Ok(actual) if actual == snapshot.applied => return Ok(None),
             Ok(actual) => format!("it holds {actual:?} instead of {:?}", snapshot.applied),
             Err(EngineError::Corrupt(reason)) => reason,
@@ -217,12 +220,12 @@ pub(crate) async fn run(member: Arc<Member>) {
         let is_recheck = now - recheck.0 >= recheck.1;
         if member.health.take_scrub_request() {
             // The result is logged.
-            let _ = member.scrub(Pace::Urgent).await;
+            let _ = member.scrub(ScrubRate::Urgent).await;
         } else if (is_scheduled || is_recheck) && member.scrubs.running.try_lock().is_some() {
             last_attempt = Some(now);
             recheck = (now, (2 * recheck.1).min(RETRY_INTERVAL));
             let member = Arc::clone(&member);
-            tokio::spawn(async move { member.scrub(Pace::Limited).await });
+            tokio::spawn(async move { member.scrub(ScrubRate::Limited).await });
         }
     }
 }

@@ -112,7 +112,7 @@ impl Mirror {
         if !self.keyspace.state.alarms.list(0).is_empty() {
             blockers.push("this cluster has an alarm".to_owned());
         }
-        match self.voters_of_source().await {
+        match self.source_voter_count().await {
             Ok(theirs) => {
                 let ours = self.keyspace.replication.status().voters.len();
                 if ours < SAFE_VOTERS && theirs >= SAFE_VOTERS {
@@ -181,7 +181,7 @@ impl Mirror {
         quotas.collect()
     }
 
-    async fn voters_of_source(&self) -> Result<usize, RequestError> {
+    async fn source_voter_count(&self) -> Result<usize, RequestError> {
         let request = MemberListRequest::default();
         let response: MemberListResponse = self.source.invoke(&rpc::MEMBER_LIST, &request).await?;
         let voters = response.members.iter().filter(|member| !member.is_learner);

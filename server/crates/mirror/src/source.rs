@@ -99,11 +99,11 @@ impl SourceCluster {
     /// # Errors
     /// The source's error, `Timeout`, or `Unavailable` if the request was never sent. A write that times out may still
     /// be applied.
-    pub async fn invoke<Q: Message, A: Message + Default>(
+    pub async fn invoke<Req: Message, Resp: Message + Default>(
         &self,
         rpc: &Rpc,
-        request: &Q,
-    ) -> Result<A, RequestError> {
+        request: &Req,
+    ) -> Result<Resp, RequestError> {
         self.invoke_at(None, CALL_TIMEOUT, rpc, request).await
     }
 
@@ -111,13 +111,13 @@ impl SourceCluster {
     ///
     /// # Errors
     /// The source's error, `Timeout`, or `Unavailable` if the request was never sent.
-    pub async fn invoke_at<Q: Message, A: Message + Default>(
+    pub async fn invoke_at<Req: Message, Resp: Message + Default>(
         &self,
         endpoint: Option<&str>,
         timeout: Duration,
         rpc: &Rpc,
-        request: &Q,
-    ) -> Result<A, RequestError> {
+        request: &Req,
+    ) -> Result<Resp, RequestError> {
         let invoke = || self.cluster.invoke_at(endpoint, rpc.path(), request);
         let response = match endpoint {
             Some(_) => tokio::time::timeout(timeout, invoke()).await.ok(),

@@ -188,11 +188,11 @@ impl RaftLog {
         self.handle.shared.has_lost_tail
     }
 
-    /// Reads all synced records from disk and verifies their checksums, calling `pace` with the size of each.
+    /// Reads all synced records from disk and verifies their checksums, calling `throttle` with the size of each.
     ///
     /// # Errors
     /// An error that satisfies [`LogError::is_corruption`] if a segment is damaged or missing. The log stays usable.
-    pub fn verify(&self, pace: &mut dyn FnMut(usize)) -> Result<(), LogError> {
+    pub fn verify(&self, throttle: &mut dyn FnMut(usize)) -> Result<(), LogError> {
         let Shared { inner, directory, .. } = &*self.handle.shared;
         let (mut sequence, mut end) = inner.lock().synced_end;
         // Newest first, because each header records where the previous segment ends.
@@ -206,7 +206,7 @@ impl RaftLog {
             if is_deleted && inner.lock().segments.contains_key(&sequence) {
                 return Err(LogError::corrupt(&segment.path, 0, "the file was deleted"));
             }
-            end = verify_segment(&segment, directory.identity, end, pace)?.previous_end;
+            end = verify_segment(&segment, directory.identity, end, throttle)?.previous_end;
             sequence -= 1;
         }
     }

@@ -53,7 +53,7 @@ pub(crate) fn verify_segment(
     segment: &Segment,
     identity: LogIdentity,
     end: u64,
-    pace: &mut dyn FnMut(usize),
+    throttle: &mut dyn FnMut(usize),
 ) -> Result<SegmentHeader, LogError> {
     segment.file.drop_cache();
     let header = SegmentHeader::read(&*segment.file, &segment.path, segment.sequence, identity)?;
@@ -66,7 +66,7 @@ pub(crate) fn verify_segment(
             return Err(LogError::corrupt(&segment.path, offset, reason));
         };
         offset += record.record_bytes();
-        pace(record.record_bytes() as usize);
+        throttle(record.record_bytes() as usize);
     }
     Ok(header)
 }

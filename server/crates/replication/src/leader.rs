@@ -9,13 +9,13 @@ use metastore_proto::error_text::EtcdError;
 use super::peer_call::{LeaderCallError, LeaderOnlyRequest, PeerResponse};
 use super::{LEADER_RETRY_INTERVAL, Replication};
 
-/// Handles requests of type `Q` on the leader.
-pub trait LeaderOnlyHandler<Q: LeaderOnlyRequest>: Sync {
+/// Handles requests of type `Req` on the leader.
+pub trait LeaderOnlyHandler<Req: LeaderOnlyRequest>: Sync {
     /// Handles a request locally.
     fn handle(
         &self,
-        request: &Q,
-    ) -> impl Future<Output = Result<Q::Response, LeaderCallError>> + Send;
+        request: &Req,
+    ) -> impl Future<Output = Result<Req::Response, LeaderCallError>> + Send;
 }
 
 /// The leader and its term.
@@ -27,12 +27,12 @@ impl Replication {
     ///
     /// # Errors
     /// `NoLeader` or `Timeout` after `timeout`, `Stopped` on shutdown, or the error that the leader returned.
-    pub async fn call_leader<Q: LeaderOnlyRequest>(
+    pub async fn call_leader<Req: LeaderOnlyRequest>(
         &self,
-        request: &Q,
-        host: &impl LeaderOnlyHandler<Q>,
+        request: &Req,
+        host: &impl LeaderOnlyHandler<Req>,
         timeout: Duration,
-    ) -> Result<Q::Response, RequestError> {
+    ) -> Result<Req::Response, RequestError> {
         match tokio::time::timeout(timeout, self.call_leader_with_retry(request, host)).await {
             Ok(response) => response,
             Err(_) if self.leader().is_none() => Err(EtcdError::NoLeader.into()),
@@ -54,11 +54,11 @@ impl Replication {
         }
     }
 
-    async fn call_leader_with_retry<Q: LeaderOnlyRequest>(
+    async fn call_leader_with_retry<Req: LeaderOnlyRequest>(
         &self,
-        request: &Q,
-        host: &impl LeaderOnlyHandler<Q>,
-    ) -> Result<Q::Response, RequestError> {
+        request: &Req,
+        host: &impl LeaderOnlyHandler<Req>,
+    ) -> Result<Req::Response, RequestError> {
         while !self.is_stopping() {
             let leadership = self.leadership();
             let response = async {
@@ -86,15 +86,15 @@ impl Replication {
         Err(EtcdError::Stopped.into())
     }
 
-    async fn call_member<Q: LeaderOnlyRequest>(
+    async fn call_member<Req: LeaderOnlyRequest>(
         &self,
         member: u64,
-        request: &Q,
-    ) -> Result<Q::Response, LeaderCallError> {
+        request: &Req,
+    ) -> Result<Req::Response, LeaderCallError> {
         let body = request.encode_to_vec().into();
         let response = self
             .consensus
-            .call_peer(member, Q::CALL as u32, body, self.request_timeout())
+            .call_peer(member, Req::CALL as u32, body, self.request_timeout())
             .await
             // Unreachable, or its response was lost.
             .map_err(|_| LeaderCallError::NotLeader)?;

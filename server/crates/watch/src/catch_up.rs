@@ -274,13 +274,13 @@ impl Plan {
 
 /// Delivers the scanned events to the watchers that still need them.
 fn finish(core: &mut Core, plan: &mut Plan) {
-    let behind = plan.next;
+    let scan_end = plan.next;
     let scanned: Vec<ScanResult> = plan
         .groups
         .iter_mut()
         .map(|group| ScanResult {
             chunk: core.large_chunks.track(group.builder.finish()),
-            next: group.next.unwrap_or(behind),
+            next: group.next.unwrap_or(scan_end),
         })
         .collect();
     for reader in &plan.readers {

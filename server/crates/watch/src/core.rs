@@ -79,7 +79,7 @@ pub(crate) struct Watcher {
 
 /// What delivery needs to know about a synced watcher.
 #[derive(Debug)]
-struct Member {
+struct SyncedWatcher {
     watcher: SlabKey,
     queue: Arc<StreamQueue>,
     watch_id: i64,
@@ -94,7 +94,7 @@ struct Member {
 pub(crate) struct Group {
     pub(crate) selector: Selector,
     /// The synced watchers.
-    members: Vec<Member>,
+    members: Vec<SyncedWatcher>,
     /// The number of watchers, synced or not. The group is removed with the last one.
     watchers: usize,
     builder: ChunkBuilder,
@@ -135,7 +135,7 @@ pub(crate) struct Core {
     progress_requests: Vec<(StreamId, i64)>,
     progress_due: BinaryHeap<Reverse<(Duration, StreamId)>>,
     now: Duration,
-    previous_wanted: usize,
+    prev_kv_watchers: usize,
     synced: usize,
     pub(crate) events_sent: u64,
     closed: bool,
@@ -166,7 +166,7 @@ impl Core {
             progress_requests: Vec::new(),
             progress_due: BinaryHeap::new(),
             now: Duration::ZERO,
-            previous_wanted: 0,
+            prev_kv_watchers: 0,
             synced: 0,
             events_sent: 0,
             closed: false,
@@ -380,7 +380,7 @@ impl Core {
 
     fn send_periodic_progress(&mut self, stream_id: StreamId) {
         let stream = &self.streams[&stream_id];
-        let reads = stream.queue.bytes() <= PROGRESS_BACKLOG_BYTES_MAX;
+        let is_client_reading = stream.queue.bytes() <= PROGRESS_BACKLOG_BYTES_MAX;
         let mut keys: Vec<SlabKey> = stream.watchers.values().copied().collect();
         keys.sort_unstable();
         for key in keys {
@@ -388,7 +388,7 @@ impl Core {
             if !watcher.progress_notify {
                 continue;
             }
-            if watcher.quiet && reads && self.has_reached(watcher) {
+            if watcher.quiet && is_client_reading && self.has_reached(watcher) {
                 let output = WatchOutput::progress(watcher.watch_id, self.processed);
                 stream.queue.push_control(output, &mut self.wakers);
             }
@@ -527,7 +527,7 @@ impl Core {
         let revision = history.revision();
         self.history = history;
         self.epoch += 1;
-        if self.previous_wanted > 0 {
+        if self.prev_kv_watchers > 0 {
             self.history.want_previous(true);
         }
         self.inbox.restart(revision);
@@ -566,8 +566,8 @@ impl Core {
     }
 
     fn want_previous(&mut self) {
-        self.previous_wanted += 1;
-        if self.previous_wanted == 1 {
+        self.prev_kv_watchers += 1;
+        if self.prev_kv_watchers == 1 {
             self.history.want_previous(true);
         }
     }
@@ -584,7 +584,7 @@ impl Core {
             self.index.insert(&group.selector.range, watcher.group);
         }
         watcher.state = WatcherState::Synced { position: group.members.len() };
-        group.members.push(Member {
+        group.members.push(SyncedWatcher {
             watcher: key,
             queue: Arc::clone(&stream.queue),
             watch_id: watcher.watch_id,
@@ -703,8 +703,8 @@ impl Core {
             return;
         };
         if self.groups[watcher.group].selector.previous {
-            self.previous_wanted -= 1;
-            if self.previous_wanted == 0 {
+            self.prev_kv_watchers -= 1;
+            if self.prev_kv_watchers == 0 {
                 self.history.want_previous(false);
             }
         }

@@ -225,7 +225,7 @@ async fn perf(context: Context) -> Result<(), Failure> {
     let clients = connect_all(&context.options, client_count).await?;
     check_prefix_is_empty(&clients[0], &prefix).await?;
     let (keys, next) = async_channel::bounded(client_count);
-    let pace = tokio::spawn({
+    let producer = tokio::spawn({
         let prefix = prefix.clone();
         async move {
             let mut ticks = tokio::time::interval(Duration::from_secs(1) / limit);
@@ -247,7 +247,7 @@ async fn perf(context: Context) -> Result<(), Failure> {
         }
     };
     let rate = report.seconds.len() as f64 / started.elapsed().as_secs_f64();
-    pace.abort();
+    producer.abort();
     clean_up(&context, &clients[0], &prefix).await?;
     evaluate(&report, rate, f64::from(limit))
 }
@@ -333,10 +333,10 @@ async fn datascale(context: Context) -> Result<(), Failure> {
         "Start data scale check for work load [{limit} key-value pairs, {PAIR_BYTES} bytes per key-value, {client_count} concurrent clients]."
     ));
     let (keys, next) = async_channel::bounded(client_count);
-    let prefix_of_keys = prefix.clone();
+    let key_prefix = prefix.clone();
     tokio::spawn(async move {
         for _ in 0..limit {
-            if keys.send(random_key(&prefix_of_keys, HALF_BYTES)).await.is_err() {
+            if keys.send(random_key(&key_prefix, HALF_BYTES)).await.is_err() {
                 return;
             }
         }

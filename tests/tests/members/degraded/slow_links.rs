@@ -57,9 +57,9 @@ async fn a_new_member_needs_one_snapshot_while_clients_write() {
         }
         let writer = client.clone();
         let writing = tokio::spawn(async move {
-            let mut pace = tokio::time::interval(Duration::from_millis(10));
+            let mut ticker = tokio::time::interval(Duration::from_millis(10));
             loop {
-                pace.tick().await;
+                ticker.tick().await;
                 writer.put("key", "value").await.unwrap();
             }
         });

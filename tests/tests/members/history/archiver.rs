@@ -42,12 +42,12 @@ impl Setup {
         revision
     }
 
-    fn exported(&self, moment: &str) -> Result<i64, String> {
+    fn exported(&self, restore_point: &str) -> Result<i64, String> {
         let output = self.try_run(&[
             "export",
             &self.from(),
             "--at",
-            moment,
+            restore_point,
             "-w",
             "json",
             &self.path("export.db"),
@@ -201,12 +201,12 @@ async fn random_failures_of_two_archivers_and_the_bucket_leave_no_gap() {
 async fn a_new_archive_does_not_hide_earlier_deletions_in_the_cluster() {
     within(async {
         let setup = Setup::new().await;
-        let moment = format!("--at={}", setup.put("a", "old").await);
+        let restore_point = format!("--at={}", setup.put("a", "old").await);
         setup.delete_prefix("a").await;
         setup.put("clock", "").await;
         let _archiver = setup.start_synced_archiver(&[]).await;
         let from = setup.from();
-        assert_has(&setup.run(&["undo", "key=a", &from, &moment, "--dry-run"]), "create");
+        assert_has(&setup.run(&["undo", "key=a", &from, &restore_point, "--dry-run"]), "create");
         setup.run(&["undo", "key=a", &from, "--yes"]);
         assert_eq!(setup.keys("a").await["a"].0, "old");
     })
@@ -401,14 +401,14 @@ async fn a_time_during_archiver_downtime_is_rejected() {
         // Longer than the uncertainty that is accepted.
         sleep(Duration::from_secs(3)).await;
         let _archiver = setup.start_synced_archiver(&[]).await;
-        let refusal = eventually("the time is archived", TIMEOUT, || async {
+        let rejection = eventually("the time is archived", TIMEOUT, || async {
             let since = setup.log("a")[0]["time"].as_str().unwrap().to_owned();
             setup.exported(&since)?;
             let (second, _) = since.split_once('.').ok_or("it is a whole second")?;
             Ok(setup.exported(&format!("{second}Z")))
         });
         assert_has(
-            &refusal.await.unwrap_err(),
+            &rejection.await.unwrap_err(),
             &format!("their times are not known; they begin with revision {revision}"),
         );
     })
@@ -425,17 +425,17 @@ async fn a_restored_cluster_starts_a_timeline_even_with_the_same_last_change() {
     restore_while_archiver_is_paused(true).await;
 }
 
-async fn restore_while_archiver_is_paused(ends_alike: bool) {
+async fn restore_while_archiver_is_paused(same_last_change: bool) {
     within(async {
         let mut setup = Setup::new().await;
         let file = setup.path("backup.db");
         setup.put("a", "common").await;
         setup.ctl(&["snapshot", "save", &file]);
         let archiver = setup.start_synced_archiver(&[]).await;
-        let last_key = if ends_alike { "lock" } else { "a" };
+        let last_key = if same_last_change { "lock" } else { "a" };
         let live = async |setup: &Setup, life| {
             setup.put("a", life).await;
-            setup.put(last_key, if ends_alike { "" } else { life }).await
+            setup.put(last_key, if same_last_change { "" } else { life }).await
         };
         let revision = live(&setup, "first life").await;
         setup.wait_archived(revision).await;

@@ -47,7 +47,7 @@ async fn exports_match_the_history(binary: Binary, utility: &Path, restores_on: 
     }
     let _archiver = setup.start_archiver("archiver", &["--merge-interval=200ms"]);
     setup.wait_archived(setup.revision().await).await;
-    let mut moments = Vec::new();
+    let mut restore_points = Vec::new();
     for round in 0..10 {
         for _ in 0..random.random_range(1..40) {
             change(&setup, &mut random, &mut leases).await;
@@ -58,7 +58,7 @@ async fn exports_match_the_history(binary: Binary, utility: &Path, restores_on: 
         } else {
             setup.put("k/gone", "").await.max(setup.delete_prefix("k/gone").await)
         };
-        moments.push((
+        restore_points.push((
             revision,
             setup.client.hash_kv(revision).await.unwrap(),
             setup.keys("k/").await,
@@ -69,7 +69,7 @@ async fn exports_match_the_history(binary: Binary, utility: &Path, restores_on: 
         }
     }
     let file = setup.path("export.db");
-    for (position, (revision, hash, keys)) in moments.into_iter().enumerate() {
+    for (position, (revision, hash, keys)) in restore_points.into_iter().enumerate() {
         let at = format!("--at={revision}");
         setup.run(&[
             "export",

@@ -10,9 +10,9 @@ use super::*;
 async fn a_deleted_prefix_is_restored_and_the_undo_can_be_reverted() {
     within(async {
         let setup = Setup::new().await;
-        let (living, ended) = (setup.grant(600).await, setup.grant(600).await);
+        let (active, ended) = (setup.grant(600).await, setup.grant(600).await);
         for (key, lease) in
-            [("a/1", 0), ("a/2", 0), ("a/held", living), ("a/lost", ended), ("b", 0)]
+            [("a/1", 0), ("a/2", 0), ("a/held", active), ("a/lost", ended), ("b", 0)]
         {
             setup.put_leased(key, "old", lease).await;
         }
@@ -112,9 +112,9 @@ async fn a_key_written_after_the_plan_is_not_overwritten() {
         assert_eq!(values, ["a/1=old", "a/2=new", "a/4=old"]);
 
         // As the operator does it: the plan and the writes are two runs.
-        let moment = format!("--at={}", setup.put("b/1", "old").await);
+        let restore_point = format!("--at={}", setup.put("b/1", "old").await);
         setup.put("b/1", "wrong").await;
-        let undo = ["undo", "prefix=b/", "--exact", &moment];
+        let undo = ["undo", "prefix=b/", "--exact", &restore_point];
         let plan = setup.run(&[&undo[..], &["--dry-run", "-w", "json"]].concat());
         let plan: Value = serde_json::from_str(&plan).unwrap();
         setup.put("b/2", "new").await;

@@ -74,12 +74,12 @@ async fn the_wal_directory_is_private() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_data_directory_from_another_cluster_stays_isolated() {
     within(async {
-        let mut stranger = Member::start(subject()).await;
-        stranger.client().put("foreign", "1").await.unwrap();
-        stranger.terminate().await;
+        let mut outsider = Member::start(subject()).await;
+        outsider.client().put("foreign", "1").await.unwrap();
+        outsider.terminate().await;
 
         // Three members are configured; the first one's data directory belongs to another cluster.
-        let first = MemberBuilder::new(subject()).name("m0").data_dir(stranger.data_dir());
+        let first = MemberBuilder::new(subject()).name("m0").data_dir(outsider.data_dir());
         let second = MemberBuilder::new(subject()).name("m1");
         let third = MemberBuilder::new(subject()).name("m2");
         let all: Vec<_> = [&first, &second, &third]

@@ -29,7 +29,7 @@ async fn the_log_reports_the_outcome_of_a_restart() {
 
         cluster.members[1].kill();
         let replaced = cluster.members[1].builder().clone();
-        let _stranger = replaced.data_dir_name("other").initial_cluster(Vec::new()).spawn();
+        let _outsider = replaced.data_dir_name("other").initial_cluster(Vec::new()).spawn();
         wait_for_log(&cluster.members[0], r#""error":"cluster ID mismatch""#).await;
     })
     .await;

@@ -44,9 +44,9 @@ impl RoguePeer {
         let stream = TcpStream::connect(member.builder().peer_address()).unwrap();
         let limit = Some(deadline(RESPONSE_TIMEOUT));
         stream.set_read_timeout(limit).unwrap();
-        let mut stranger = Self(stream);
-        stranger.0.write_all(PEER_MAGIC).unwrap();
-        let welcome: Welcome = stranger.call(&Hello {
+        let mut outsider = Self(stream);
+        outsider.0.write_all(PEER_MAGIC).unwrap();
+        let welcome: Welcome = outsider.call(&Hello {
             protocol: 1,
             cluster_id: header.cluster_id,
             sender: UNKNOWN_MEMBER_ID,
@@ -54,7 +54,7 @@ impl RoguePeer {
             channel: channel.into(),
         });
         assert_eq!(welcome.rejection(), Rejection::Accepted, "{}", welcome.reason);
-        stranger
+        outsider
     }
 
     fn call<A: Message + Default>(&mut self, request: &impl Message) -> A {
@@ -93,14 +93,14 @@ async fn an_invalid_proposal_does_not_reach_the_log() {
         let for_another_keyspace = Command { keyspace: 7, ..put.clone() };
         // Field 59: a request type from a future version.
         let unknown = [0xda, 0x03, 0x00];
-        let mut stranger = RoguePeer::handshake(&member, Channel::Application).await;
+        let mut outsider = RoguePeer::handshake(&member, Channel::Application).await;
         for command in [&[0xff][..], &for_another_keyspace.encode_to_vec(), &unknown, &[]] {
-            let response = stranger.propose(term, command).result;
+            let response = outsider.propose(term, command).result;
             let rejected = matches!(response, Some(peer_result::Error(_)));
             assert!(rejected, "{command:?}: {response:?}");
             client.put("b", "1").await.unwrap();
         }
-        let accepted = stranger.propose(term, &put.encode_to_vec()).result;
+        let accepted = outsider.propose(term, &put.encode_to_vec()).result;
         assert_eq!(accepted, Some(peer_result::Body(Bytes::from_static(&[1]))));
         assert!(client.get("a").await.unwrap().0.is_some());
         member.assert_log_is_clean();

@@ -77,10 +77,10 @@ async fn three_members_use_peer_tls_and_reload_certificates() {
     )
     .await;
     let dir = certificates.path();
-    let stranger = TestCa::new("stranger").issue(dir, "stranger", request("server"));
+    let outsider = TestCa::new("stranger").issue(dir, "stranger", request("server"));
     let unnamed = certificates.client("unnamed");
     for (pair, reason) in [
-        (&stranger, "certificate signed by unknown authority"),
+        (&outsider, "certificate signed by unknown authority"),
         (&unnamed, "client certificate authentication failed"),
     ] {
         let config =

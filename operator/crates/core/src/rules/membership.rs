@@ -18,7 +18,7 @@ use crate::queries::{
 };
 use crate::schedule::window_is_open;
 use crate::step::{Context, Part, Step};
-use crate::topology::{can_rebalance, crowded_domains, has_spare_node, is_stranded};
+use crate::topology::{can_rebalance, domains_with_quorum, has_spare_node, is_stranded};
 
 /// With the default delay, this caps the backoff between rebalancing attempts at a week.
 const MAX_REBALANCE_DOUBLINGS: u32 = 10;
@@ -301,10 +301,11 @@ pub(crate) fn cancel_relocation(context: &Context<'_>) -> Option<Step> {
     }
     // Placement is unknown while the Pod is being recreated, and until a restarted operator has listed the nodes.
     let member = observed.member(name).filter(|m| m.pod.is_some() && !observed.nodes.is_empty())?;
-    let is_crowded = crowded_domains(context).iter().any(|domain| {
+    let shares_domain_with_quorum = domains_with_quorum(context).iter().any(|domain| {
         domain.members.iter().any(|m| m.name == *name) && can_rebalance(context, domain)
     });
-    let has_reason = is_crowded || (is_stranded(observed, member) && has_spare_node(context));
+    let has_reason =
+        shares_domain_with_quorum || (is_stranded(observed, member) && has_spare_node(context));
     let cancel = Action::UpdateIdentity(IdentityChange::Replacing(None));
     (!has_reason || !may_relocate(context))
         .then(|| Step::act(cancel, format!("{name} no longer needs to move, or has nowhere to go")))
@@ -317,7 +318,7 @@ pub(crate) fn rebalance(context: &Context<'_>) -> Option<Step> {
     if !is_stable(context) {
         return None;
     }
-    let domains = crowded_domains(context);
+    let domains = domains_with_quorum(context);
     let attempts = context.identity.rebalances;
     if domains.is_empty() {
         let reset = Action::UpdateIdentity(IdentityChange::Rebalance(None));

@@ -24,7 +24,7 @@ pub(crate) fn recover_from_survivor(context: &Context<'_>) -> Option<Step> {
         let action = finish_task_of(observed, survivor, JobPhase::Succeeded, result);
         Step::act(action.unwrap_or_else(finish), "the survivor is serving as the only member")
     };
-    let step = if serves_alone(observed, survivor) {
+    let step = if is_serving_as_only_member(observed, survivor) {
         retire_members(observed, Some(survivor)).unwrap_or_else(finish)
     } else {
         change_survivor(context, survivor)
@@ -81,7 +81,7 @@ fn is_alone(observed: &Observation) -> bool {
     matches!(observed.list.as_deref(), Some([only]) if !only.is_learner)
 }
 
-fn serves_alone(observed: &Observation, survivor: &str) -> bool {
+fn is_serving_as_only_member(observed: &Observation, survivor: &str) -> bool {
     let is_done = |m: &MemberObservation| m.phase == MemberPhase::Running && is_settled(m);
     is_alone(observed) && observed.member(survivor).is_some_and(is_done)
 }

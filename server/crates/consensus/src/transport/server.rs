@@ -87,7 +87,7 @@ impl PeerServer {
         // Traffic is attributed to the sender only after the `Hello`.
         let (mut reader, mut writer) = split(stream, Arc::default());
         let hello = reader.hello(NEGOTIATION_TIMEOUT).await.ok()?;
-        self.welcome(&hello, &mut writer).await?;
+        self.respond_to_hello(&hello, &mut writer).await?;
         let counters = self.dialer.counters.peer(hello.sender);
         reader.set_counters(counters.clone());
         writer.set_counters(counters);
@@ -99,7 +99,7 @@ impl PeerServer {
     }
 
     /// Responds to a `Hello`. Returns `None` if the connection is rejected or broken.
-    async fn welcome(&self, hello: &peer::Hello, writer: &mut FrameWriter) -> Option<()> {
+    async fn respond_to_hello(&self, hello: &peer::Hello, writer: &mut FrameWriter) -> Option<()> {
         let (rejection, reason) = self.validate_hello(hello);
         if rejection != peer::Rejection::Accepted {
             self.dialer.counters.connections_rejected.fetch_add(1, Ordering::Relaxed);
@@ -156,7 +156,7 @@ impl PeerServer {
         // A standby connection names its channel when it is needed.
         if channel == peer::Channel::Unspecified
             && let Ok(Some(hello)) = connection.reader.next::<peer::Hello>().await
-            && self.welcome(&hello, &mut connection.writer).await.is_some()
+            && self.respond_to_hello(&hello, &mut connection.writer).await.is_some()
         {
             channel = hello.channel();
         }

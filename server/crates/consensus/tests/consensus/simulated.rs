@@ -62,7 +62,8 @@ async fn forward(
             {
                 tokio::time::sleep_until(until).await;
             }
-            if *pipes.deaf.lock() == Some(member) || *pipes.cut.lock() == Some((sender_id, member))
+            if *pipes.inbound_blocked.lock() == Some(member)
+                || *pipes.cut.lock() == Some((sender_id, member))
             {
                 continue;
             }
@@ -86,7 +87,7 @@ struct Pipes {
     /// Traffic to and from this member is held until the given time.
     paused: Mutex<Option<(u64, Instant)>>,
     /// A member that can send but not receive.
-    deaf: Mutex<Option<u64>>,
+    inbound_blocked: Mutex<Option<u64>>,
     /// A member that can connect, but receives nothing after the handshake.
     only_handshakes: Mutex<Option<u64>>,
     /// A one-way partition from the first member to the second.
@@ -493,7 +494,7 @@ async fn a_leader_that_cannot_receive_is_replaced() {
     let members = start_three(directory.path(), &pipes, &network, seed).await;
     let leader = eventually("a leader", || members[&1].0.leader()).await;
     members[&leader].0.propose("first".into()).await.unwrap();
-    *pipes.deaf.lock() = Some(leader);
+    *pipes.inbound_blocked.lock() = Some(leader);
     let others: Vec<&Consensus> = members
         .iter()
         .filter(|(id, _)| **id != leader)
@@ -641,7 +642,7 @@ async fn a_member_that_needs_a_snapshot_gets_one_while_clients_write() {
     let (consensus, _) = &members[&leader];
     let behind = leader % 3 + 1;
     let (late, toy) = &members[&behind];
-    *pipes.deaf.lock() = Some(behind);
+    *pipes.inbound_blocked.lock() = Some(behind);
     let writing = write_continuously(consensus);
     let missed = late.applied_index();
     eventually("what the member needs is no longer in the log", || {
@@ -649,7 +650,7 @@ async fn a_member_that_needs_a_snapshot_gets_one_while_clients_write() {
     })
     .await;
     pipes.limit_bandwidth(behind, 200_000);
-    *pipes.deaf.lock() = None;
+    *pipes.inbound_blocked.lock() = None;
     eventually("the member keeps up", || {
         let installed = toy.installed.load(Ordering::Relaxed) > 0;
         (installed && late.applied_index() + 20 > consensus.applied_index()).then_some(())
@@ -700,7 +701,7 @@ async fn a_stalled_snapshot_does_not_block_the_next_one() {
     let (members, leader) = start_settled(directory.path(), &pipes, &options, seed).await;
     let (consensus, _) = &members[&leader];
     let (behind, next) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-    *pipes.deaf.lock() = Some(behind);
+    *pipes.inbound_blocked.lock() = Some(behind);
     let writing = write_continuously(consensus);
     let missed = members[&behind].0.applied_index();
     eventually("what the member needs is no longer in the log", || {
@@ -709,7 +710,7 @@ async fn a_stalled_snapshot_does_not_block_the_next_one() {
     .await;
     writing.abort();
     pipes.limit_bandwidth(behind, 1_000);
-    *pipes.deaf.lock() = None;
+    *pipes.inbound_blocked.lock() = None;
     eventually("the member receives a snapshot", || {
         let counters = members[&behind].0.counters();
         let from_leader = counters.peers.get(&leader)?;
@@ -764,7 +765,7 @@ async fn a_transfer_that_fails_does_not_hold_up_writes() {
     let (members, leader) = start_settled(directory.path(), &pipes, &options, seed).await;
     let (consensus, _) = &members[&leader];
     let target = leader % 3 + 1;
-    *pipes.deaf.lock() = Some(target);
+    *pipes.inbound_blocked.lock() = Some(target);
     let timeout = Duration::from_millis(300);
     let transferred = consensus.transfer_leader(target, timeout).await;
     transferred.unwrap_err();

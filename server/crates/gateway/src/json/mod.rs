@@ -139,7 +139,7 @@ impl<S: Callee> Gateway<S> {
             return Ok(lines(route, responses, None, stream).await);
         }
         let mut json = String::new();
-        let result = responses.only().await?;
+        let result = responses.single_message().await?;
         transcode::decode(result, &route.output, &mut json).map_err(internal_error)?;
         let mut response = json_response(StatusCode::OK, json);
         add_call_metadata(response.headers_mut());

@@ -88,7 +88,7 @@ impl Conditions {
     }
 
     /// Whether `If-None-Match` matches this revision, meaning that the client already has it.
-    pub fn is_known(&self, revision: i64) -> bool {
+    pub fn is_not_modified(&self, revision: i64) -> bool {
         self.if_none_match.as_ref().is_some_and(|tags| tags.matches(revision))
     }
 
@@ -154,7 +154,7 @@ mod tests {
         assert!(!conditions.if_match_fails(5));
         assert!(conditions.if_match_fails(7), "a weak tag");
         let conditions = read(header::IF_NONE_MATCH, "W/\"7\",\"other\"").expect("valid");
-        assert!(conditions.is_known(7) && !conditions.is_known(0));
+        assert!(conditions.is_not_modified(7) && !conditions.is_not_modified(0));
         let conditions = read(header::IF_MATCH, "*").expect("valid");
         assert!(conditions.if_match_fails(0) && !conditions.if_match_fails(1));
         assert!(read(header::IF_MATCH, "5").is_err());

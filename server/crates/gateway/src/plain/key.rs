@@ -71,7 +71,7 @@ impl<S: Callee> Exchange<S> {
         let wait = self.wait(&query)?;
         let mut state = self.read(&request).await?;
         if let Some(seconds) = wait
-            && conditions.is_known(state.revision())
+            && conditions.is_not_modified(state.revision())
         {
             self.wait_for_change(&key, state.store_revision, seconds).await?;
             state = self.read(&request).await?;
@@ -79,7 +79,7 @@ impl<S: Callee> Exchange<S> {
         if conditions.if_match_fails(state.revision()) {
             return Err(precondition_failed(state.revision()));
         }
-        let mut response = if conditions.is_known(state.revision()) {
+        let mut response = if conditions.is_not_modified(state.revision()) {
             empty(StatusCode::NOT_MODIFIED)
         } else {
             match &state.pair {
@@ -242,12 +242,12 @@ impl<S: Callee> Exchange<S> {
         conditions: &Conditions,
     ) -> Result<(bool, i64), Problem> {
         let write = operation(request_op::Request::RequestPut(put.clone()));
-        let (written, prev_revision) = self.change_if(&put.key, write, conditions).await?;
+        let (written, prev_revision) = self.write_if(&put.key, write, conditions).await?;
         Ok((prev_revision == Some(0), revision_of(&written)))
     }
 
     /// Applies a change if the conditions hold. Returns the response, and the key's previous revision if it is known.
-    async fn change_if(
+    async fn write_if(
         &self,
         key: &Bytes,
         change: RequestOp,
@@ -293,7 +293,7 @@ impl<S: Callee> Exchange<S> {
             (deleted.deleted, revision)
         } else {
             let delete = operation(request_op::Request::RequestDeleteRange(request));
-            let (txn, _) = self.change_if(&key, delete, &conditions).await?;
+            let (txn, _) = self.write_if(&key, delete, &conditions).await?;
             let deleted = match txn.responses.first().map(|op| &op.response) {
                 Some(Some(response_op::Response::ResponseDeleteRange(range))) => range.deleted,
                 _ => 0,

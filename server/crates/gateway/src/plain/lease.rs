@@ -87,7 +87,7 @@ impl<S: Callee> Exchange<S> {
     async fn keep_alive(&self, id: i64) -> Outcome {
         let request = one_message(&LeaseKeepAliveRequest { id });
         let mut responses = self.caller.call(rpc::LEASE_KEEP_ALIVE.path(), request).await;
-        let message = responses.only().await?;
+        let message = responses.single_message().await?;
         let renewed = LeaseKeepAliveResponse::decode(message)
             .map_err(|error| Problem::internal(&error.to_string()))?;
         if renewed.ttl <= 0 {

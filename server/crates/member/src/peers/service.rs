@@ -18,7 +18,7 @@ use prost::Message;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
-use crate::scrub::Pace;
+use crate::scrub::ScrubRate;
 use crate::state_machine::read_command;
 use crate::{Member, check_keyspace};
 
@@ -56,11 +56,11 @@ impl PeerService {
 }
 
 /// Handles a leader-only request.
-async fn handle_as_leader<Q: LeaderOnlyRequest>(
-    host: &impl LeaderOnlyHandler<Q>,
+async fn handle_as_leader<Req: LeaderOnlyRequest>(
+    host: &impl LeaderOnlyHandler<Req>,
     body: Bytes,
 ) -> Result<Bytes, String> {
-    let request = Q::decode(body).map_err(|error| error.to_string())?;
+    let request = Req::decode(body).map_err(|error| error.to_string())?;
     check_keyspace(request.keyspace())?;
     Ok(PeerResponse::write(host.handle(&request).await))
 }
@@ -87,9 +87,9 @@ async fn dispatch(
             let done = member.defragment().await;
             Ok(PeerResponse::write(done.map_err(LeaderCallError::from)))
         }
-        PeerCall::Scrub => {
-            Ok(PeerResponse::write(member.scrub(Pace::Urgent).await.map_err(LeaderCallError::from)))
-        }
+        PeerCall::Scrub => Ok(PeerResponse::write(
+            member.scrub(ScrubRate::Urgent).await.map_err(LeaderCallError::from),
+        )),
         PeerCall::MoveLeader => {
             let target: [u8; 8] = body[..].try_into().map_err(|_| "invalid body length")?;
             let moved = member.move_leader(u64::from_be_bytes(target)).await;
