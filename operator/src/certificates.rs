@@ -37,9 +37,9 @@ const PEER_ROTATION_DELAY: Duration = Duration::from_secs(600);
 /// Annotation that cert-manager sets on its Secrets.
 const CERT_MANAGER_ANNOTATION: &str = "cert-manager.io/certificate-name";
 /// Annotation on the CA Secret: the last `rotation` value from the spec that was acted on.
-const ROTATION_ANNOTATION: &str = "metastore.io/authority-rotation";
+const ROTATION_ANNOTATION: &str = "metastore.io/ca-rotation";
 /// Annotation on the CA Secret: the time of the last rotation step.
-const STEP_ANNOTATION: &str = "metastore.io/authority-step-at";
+const STEP_ANNOTATION: &str = "metastore.io/ca-rotation-step-at";
 /// Certificates are backdated by this much to tolerate clock skew between the operator and the nodes.
 const CLOCK_SKEW: Duration = Duration::from_secs(86400);
 

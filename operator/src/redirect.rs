@@ -14,7 +14,7 @@ use serde_json::Value;
 use crate::kubernetes::{merge, patch_with_deletions};
 
 /// Annotation on a redirected Service that holds its original target.
-const ORIGINAL_TARGET_ANNOTATION: &str = "metastore.io/former-service";
+const ORIGINAL_TARGET_ANNOTATION: &str = "metastore.io/original-target";
 
 /// The selector and ports of a Service.
 #[derive(Debug, Deserialize, PartialEq, Serialize)]

@@ -5,7 +5,7 @@
 # The archives are checked in, because building the binaries takes minutes. Run this script by hand when a state is
 # missing: `tests/tools/make-etcd-directories.sh [STATE]...`
 #
-# A state is a cluster that was killed. Next to its directories, answers/ has the responses of the same etcd version,
+# A state is a cluster that was killed. Next to its directories, expected/ has the responses of the same etcd version,
 # restarted on a copy of them.
 set -euo pipefail
 
@@ -157,7 +157,7 @@ first_start() {
 }
 
 # A cluster that grew by promoting learners, lost its first member, changed a URL, and was killed under load.
-life() {
+lifecycle() {
   local flags=(--snapshot-count=25)
   if [[ $1 == 3.4 ]]; then
     flags+=(--enable-v2)
@@ -244,7 +244,7 @@ ask() {
   rm -rf "$data"
   cp -r "$original" "$data"
   for number in "${numbers[@]}"; do
-    if [[ $state == life-* && $number == 3 ]]; then
+    if [[ $state == lifecycle-* && $number == 3 ]]; then
       peer_url=$(peer 0) start "$1" 3 "$(cluster 3)" existing
     else
       start "$1" "$number" "$(cluster "$number")" existing
@@ -252,13 +252,13 @@ ask() {
   done
   healthy "${numbers[@]}"
   asked=${numbers[0]}
-  mkdir "$original/answers"
-  ctl member list -w json >"$original/answers/members.json"
-  ctl endpoint hashkv -w json >"$original/answers/hash.json"
-  ctl get '' --prefix -w json >"$original/answers/keys.json"
-  ctl lease list -w json >"$original/answers/leases.json"
-  ctl user list >"$original/answers/users.txt"
-  ctl role list >"$original/answers/roles.txt"
+  mkdir "$original/expected"
+  ctl member list -w json >"$original/expected/members.json"
+  ctl endpoint hashkv -w json >"$original/expected/hash.json"
+  ctl get '' --prefix -w json >"$original/expected/keys.json"
+  ctl lease list -w json >"$original/expected/leases.json"
+  ctl user list >"$original/expected/users.txt"
+  ctl role list >"$original/expected/roles.txt"
   kill_all
   data=$original
 }
@@ -285,7 +285,7 @@ mkdir -p "$packed"
 port=32100
 for minor in 3.4 3.5 3.6; do
   make "first-start-$minor" first_start "$minor" "$port"
-  make "life-$minor" life "$minor" "$((port + 10))"
+  make "lifecycle-$minor" lifecycle "$minor" "$((port + 10))"
   make "restored-$minor" restored "$minor" "$((port + 20))"
   port=$((port + 30))
 done

@@ -32,14 +32,13 @@ pub struct TimelineStart {
     pub reason: String,
 }
 
-/// The content of `seen.json`: no change up to `time_ms` has a revision above `revision`.
+/// The content of `heartbeat.json`: no change up to `time_ms` has a revision above `revision`.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Heartbeat {
     pub revision: i64,
     pub time_ms: i64,
     /// The archiver's id: a random number that is stored in its spool.
-    #[serde(rename = "keeper")]
     pub archiver: u32,
     /// After this time, that archiver is considered dead.
     pub expires_ms: i64,
@@ -175,11 +174,11 @@ impl Bucket {
     }
 
     pub async fn heartbeat(&self, timeline: u32) -> anyhow::Result<Option<Heartbeat>> {
-        self.json(&format!("{timeline:06}/seen.json")).await
+        self.json(&format!("{timeline:06}/heartbeat.json")).await
     }
 
     pub async fn write_heartbeat(&self, timeline: u32, heartbeat: Heartbeat) -> anyhow::Result<()> {
-        let name = format!("{timeline:06}/seen.json");
+        let name = format!("{timeline:06}/heartbeat.json");
         self.store.put(&name.into(), serde_json::to_vec(&heartbeat)?.into()).await?;
         Ok(())
     }

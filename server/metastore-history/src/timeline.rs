@@ -63,7 +63,7 @@ pub struct Timeline {
     pub bucket: Bucket,
     pub number: u32,
     pub start: TimelineStart,
-    /// `seen.json`. It is read before the files are listed, so they must include its revision.
+    /// `heartbeat.json`. It is read before the files are listed, so they must include its revision.
     heartbeat: Option<Heartbeat>,
     pub changes: Vec<ChangeFile>,
     pub snapshots: Vec<SnapshotFile>,

@@ -372,7 +372,7 @@ fn expired(timelines: &[Timeline], cutoff_ms: i64, now_ms: i64) -> Vec<Vec<Strin
         steps.push(changes[..old_changes].iter().map(|file| file.name.clone()).collect());
         if is_expired {
             steps.extend(
-                ["seen.json", "timeline.json"].map(|name| vec![format!("{number:06}/{name}")]),
+                ["heartbeat.json", "timeline.json"].map(|name| vec![format!("{number:06}/{name}")]),
             );
         }
     }

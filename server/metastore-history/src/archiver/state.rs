@@ -12,7 +12,7 @@ use crate::format::Position;
 use crate::status::{Status, seconds_since};
 use crate::timeline::End;
 
-/// Upload intervals between two heartbeats (`seen.json`), and until a heartbeat expires.
+/// Upload intervals between two heartbeats (`heartbeat.json`), and until a heartbeat expires.
 pub const HEARTBEAT_INTERVALS: u32 = 12;
 pub const EXPIRY_INTERVALS: u32 = 2 * HEARTBEAT_INTERVALS;
 

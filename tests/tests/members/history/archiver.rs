@@ -683,8 +683,8 @@ async fn damage_at_the_end_is_reported_and_an_emptied_bucket_is_refilled() {
         for value in ["2", "3"] {
             setup.put_archived("a", value).await;
         }
-        let seen = setup.path("buckets/bucket/history/000001/seen.json");
-        eventually("seen.json has the end", TIMEOUT, || async {
+        let seen = setup.path("buckets/bucket/history/000001/heartbeat.json");
+        eventually("heartbeat.json has the end", TIMEOUT, || async {
             fs::read_to_string(&seen).unwrap().find("\"revision\":3").ok_or(String::new())
         })
         .await;

@@ -1,7 +1,7 @@
 //! MetaStore starts on the data directories of etcd 3.4, 3.5 and 3.6 clusters, in realistic states.
 //!
 //! `tests/tools/make-etcd-directories.sh` created the directories by running and then killing real etcd. Next to them,
-//! `answers/` has the responses of the same etcd after a restart.
+//! `expected/` has the responses of the same etcd after a restart.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -66,7 +66,7 @@ impl Fixture {
     }
 
     fn response(&self, name: &str) -> Value {
-        let text = std::fs::read(self.dir.path("answers").join(name)).unwrap();
+        let text = std::fs::read(self.dir.path("expected").join(name)).unwrap();
         serde_json::from_slice(&text).unwrap()
     }
 
@@ -162,7 +162,7 @@ impl Fixture {
             for kind in ["user", "role"] {
                 let endpoints = format!("--endpoints={}", member.endpoint());
                 let actual = run(&tool("etcdctl"), &[&endpoints, kind, "list"]);
-                let expected = self.dir.path(&format!("answers/{kind}s.txt"));
+                let expected = self.dir.path(&format!("expected/{kind}s.txt"));
                 assert_eq!(actual, std::fs::read_to_string(expected).unwrap());
             }
             member.assert_log_is_clean();
@@ -238,7 +238,7 @@ async fn membership_changes_survive_the_import() {
     within(async {
         for (version, engine) in ["3.4", "3.5", "3.6"].into_iter().zip(ENGINES.into_iter().cycle())
         {
-            let fixture = Fixture::open(&format!("life-{version}"), engine).await;
+            let fixture = Fixture::open(&format!("lifecycle-{version}"), engine).await;
             let members = fixture.import().await;
             let endpoints = format!("--endpoints={}", members[0].endpoint());
             for command in [
@@ -291,7 +291,7 @@ async fn a_cluster_upgraded_through_several_versions_is_imported() {
 #[ignore = "needs external tools"]
 async fn a_torn_wal_and_a_pending_snapshot_database_are_imported() {
     within(async {
-        let fixture = Fixture::open("life-3.5", "rocksdb").await;
+        let fixture = Fixture::open("lifecycle-3.5", "rocksdb").await;
         let log = fixture.dir.path("m2/member/wal/0000000000000000-0000000000000000.wal");
         let mut bytes = std::fs::read(&log).unwrap();
         let end = bytes.iter().rposition(|byte| *byte != 0).unwrap();
@@ -317,7 +317,7 @@ async fn a_torn_wal_and_a_pending_snapshot_database_are_imported() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_with_unrecorded_promotions_lists_its_voters() {
     within(async {
-        let fixture = Fixture::open("life-3.5", "rocksdb").await;
+        let fixture = Fixture::open("lifecycle-3.5", "rocksdb").await;
         let file = fixture.dir.path("snapshot.db");
         let inspected = run(&metastoreutl(), &["inspect", text(&file)]);
         let inspected: Value = serde_json::from_str(&inspected).unwrap();
