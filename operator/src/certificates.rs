@@ -147,7 +147,7 @@ pub(crate) async fn observe(
         if let Some(authority) = &leaf.authority {
             if secret.as_ref().is_some_and(|s| is_foreign(s, cluster)) {
                 observed.is_ready = false;
-                let problem = format!("the Secret {} was not made by the operator", leaf.secret);
+                let problem = format!("the Secret {} was not created by the operator", leaf.secret);
                 observed.problem = Some((reasons::NAME_CONFLICT.to_owned(), problem));
                 continue;
             }

@@ -112,10 +112,7 @@ impl LocalJob<'_> {
             .output()
             .unwrap();
         let text = fs::read_to_string(&message).unwrap_or_default();
-        match output.status.success() {
-            true => Ok(text),
-            false => Err(text),
-        }
+        if output.status.success() { Ok(text) } else { Err(text) }
     }
 }
 
@@ -268,7 +265,7 @@ async fn backups_in_azure() {
     back_up_and_restore(target(AZURE_KEY), target(&guessed)).await;
 }
 
-/// `tests/history.sh` covers S3.
+/// `make e2e-undo` covers S3.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs object stores: run `make e2e-object-stores`"]
 async fn two_archivers_write_one_history_to_azure() {

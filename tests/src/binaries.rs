@@ -1,4 +1,4 @@
-//! Locates the binaries under test and the external tools.
+//! Locates the binaries under test and the external tools. Panics if a required tool cannot be installed.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -46,10 +46,6 @@ pub fn subject() -> Binary {
 
 /// Returns the path of a tool built by `tests/tools/install.sh`: etcd, etcdctl, etcdutl, benchmark or clientv3-check.
 /// Installs the tools on first use.
-///
-/// # Panics
-///
-/// If the installation fails.
 pub fn tool(name: &str) -> PathBuf {
     static DIRECTORY: OnceLock<PathBuf> = OnceLock::new();
     DIRECTORY.get_or_init(|| run_installer("tools/install.sh")).join(name)
@@ -57,38 +53,22 @@ pub fn tool(name: &str) -> PathBuf {
 
 /// Returns a wrapper that runs a script from `tests/clients` with its libraries: `run-python`, `run-node` or
 /// `run-java`. `tests/tools/install-clients.sh` installs them on first use.
-///
-/// # Panics
-///
-/// If the installation fails.
 pub fn client_runner(name: &str) -> PathBuf {
     static DIRECTORY: OnceLock<PathBuf> = OnceLock::new();
     DIRECTORY.get_or_init(|| run_installer("tools/install-clients.sh")).join(name)
 }
 
 /// promtool, which `tests/tools/install-promtool.sh` finds or installs on first use.
-///
-/// # Panics
-///
-/// If the installation fails.
 pub fn promtool() -> PathBuf {
     run_installer("tools/install-promtool.sh").join("promtool")
 }
 
 /// nginx, which `tests/tools/install-nginx.sh` finds or installs on first use.
-///
-/// # Panics
-///
-/// If the installation fails.
 pub fn nginx() -> PathBuf {
     run_installer("tools/install-nginx.sh").join("nginx")
 }
 
 /// The source of axe-core, an accessibility checker. `tests/tools/install-axe.sh` installs it on first use.
-///
-/// # Panics
-///
-/// If the installation fails.
 pub fn accessibility_checker() -> String {
     let file = run_installer("tools/install-axe.sh").join("axe.min.js");
     std::fs::read_to_string(file).expect("the script has installed the file")

@@ -111,7 +111,7 @@ fn requests(path: &Path) -> anyhow::Result<Requests> {
     }
     anyhow::ensure!(
         !audit.is_empty(),
-        "it has no successful write as JSON; check the audit policy and --audit-log-format"
+        "it contains no successful write in JSON format; check the audit policy and --audit-log-format"
     );
     Ok(audit)
 }

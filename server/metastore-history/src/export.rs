@@ -37,13 +37,13 @@ pub struct Flags {
     /// Location of the archive (the --to of `archive`)
     #[arg(long, value_name = "LOCATION")]
     pub from: String,
-    /// A revision, a time such as 2026-12-20T12:00:00Z, or an age such as 2h [default: the newest moment]
-    #[arg(long, value_name = "MOMENT")]
+    /// A revision, a time such as 2026-12-20T12:00:00Z, or an age such as 2h [default: the newest restore point]
+    #[arg(long, value_name = "WHEN")]
     at: Option<RestorePoint>,
-    /// Read only this timeline [default: the newest that has the moment]
+    /// Read only this timeline [default: the newest that has the restore point]
     #[arg(long, value_name = "NUMBER")]
     timeline: Option<u32>,
-    /// Compact only up to this revision, so that HashKV can be compared with a cluster that is compacted there [default: the moment]
+    /// Compact only up to this revision, so that HashKV can be compared with a cluster that is compacted there [default: the restore point]
     #[arg(
         long,
         value_name = "REVISION",
@@ -89,7 +89,7 @@ pub async fn run(flags: Flags, bucket: &Bucket, scratch_dir: &Path) -> anyhow::R
         && let Some(last) = timelines.pop_if(|last| last.snapshots.is_empty())
     {
         eprintln!(
-            "timeline {} has no snapshot yet, so the newest moment is before it",
+            "timeline {} has no snapshot yet, so the newest restore point is before it",
             last.number
         );
     }
@@ -102,7 +102,7 @@ pub async fn run(flags: Flags, bucket: &Bucket, scratch_dir: &Path) -> anyhow::R
         flags.compact_revision.unwrap_or(revision).max(snapshot.compact_revision);
     ensure!(
         compact_revision <= revision,
-        "--compact-revision is after the moment, revision {revision}"
+        "--compact-revision is after the restore point, revision {revision}"
     );
 
     let mut ttls = HashMap::new();

@@ -62,7 +62,7 @@ pub struct Incident {
     pub last: When,
     pub is_edit: bool,
     pub changes: BTreeMap<Bytes, Change>,
-    /// The clients, as far as the store shows them.
+    /// The clients, if the store records them.
     pub by: BTreeSet<String>,
     /// It was undone or repeated, so later changes are another incident.
     is_closed: bool,
@@ -151,7 +151,7 @@ fn counted(kind: &str, number: usize) -> String {
     }
 }
 
-/// Returns the namespace that an object is in, or is.
+/// Returns an object's namespace, or its name if it is a Namespace.
 fn scope(name: Name<'_>) -> Option<&str> {
     name.namespace.or((name.resource == NAMESPACES).then_some(name.name))
 }
@@ -592,7 +592,7 @@ fn link_object(candidate: &mut Candidate, name: Name, object: Option<&Object>, p
         candidate.link(Link::Command(command), BURST_MS / 5);
     }
     candidate.published_links.push(Link::AnyObject);
-    // The record of a release can be in another namespace than its objects.
+    // The record of a release can be in a different namespace than its objects.
     if let Some((release, _)) =
         name.name.strip_prefix(HELM_RELEASE).and_then(|rest| rest.rsplit_once('.'))
     {
@@ -606,7 +606,7 @@ fn link_object(candidate: &mut Candidate, name: Name, object: Option<&Object>, p
             candidate.link(Link::Application(application.to_owned()), pause_ms);
         }
     }
-    // A plain manifest has nothing but the time in common with its CRDs and ClusterRoles.
+    // Only timing links a plain manifest to its CRDs and ClusterRoles.
     let has_application =
         candidate.lookup_links.iter().any(|(link, _)| matches!(link, Link::Application(_)));
     if !has_application

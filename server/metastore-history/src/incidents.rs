@@ -20,7 +20,7 @@ pub struct Flags {
     pub source: source::Flags,
     /// Begin at this revision, at a time such as 2026-12-20T12:00:00Z, or at an age such as 2h [default: 1d in an archive,
     /// otherwise the oldest revision]
-    #[arg(long, value_name = "MOMENT")]
+    #[arg(long, value_name = "WHEN")]
     since: Option<RestorePoint>,
     /// The JSON audit log of kube-apiserver, to show the user behind each incident
     #[arg(long, value_name = "FILE")]

@@ -120,7 +120,7 @@ enum Command {
         #[command(flatten)]
         source: source::Flags,
         /// A revision, a time such as 2026-12-20T12:00:00Z, or an age such as 2h [default: just before the last deletion or edit]
-        #[arg(long, value_name = "MOMENT")]
+        #[arg(long, value_name = "WHEN")]
         at: Option<RestorePoint>,
         /// Do not mask the contents of Secrets
         #[arg(long)]

@@ -1,4 +1,4 @@
-//! Finds the moment that an undo goes back to, and reads the selected keys as they were then.
+//! Finds the restore point that an undo goes back to, and reads the selected keys as they were then.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::path::Path;
@@ -39,19 +39,19 @@ pub struct Past {
     /// Things that the user should check.
     pub warnings: Vec<String>,
     pub state: State,
-    /// The Leases of the API servers at the moment.
+    /// The Leases of the API servers at the restore point.
     pub api_servers: State,
     /// Whether those Leases are gone, and the history shows that no other API server has started since.
     pub has_same_api_servers: bool,
     /// The keys whose edits are reverted, each with its fingerprint after the edit. `None` if the key was deleted.
     pub edited: HashMap<Bytes, Option<u64>>,
-    /// The UIDs of volumes whose data a controller has deleted since the moment.
+    /// The UIDs of volumes whose data a controller has deleted since the restore point.
     pub reclaimed: HashSet<String>,
     /// The UIDs of volumes whose deletion is in the history, so that their last state is known.
     pub observed_deletions: HashSet<String>,
-    /// Whether no volume can have been reclaimed unnoticed since the moment.
+    /// Whether no volume can have been reclaimed unnoticed since the restore point.
     pub has_volume_history: bool,
-    /// Whether the values may be of another cluster.
+    /// Whether the values may come from another cluster.
     pub is_foreign: bool,
 }
 
@@ -96,7 +96,7 @@ impl Past {
 #[error("{0}")]
 pub struct NoDeletion(String);
 
-/// A search in the past.
+/// A search of the history.
 pub struct Search<'a> {
     pub reader: &'a Reader<'a>,
     pub selection: &'a Selection,
@@ -115,12 +115,12 @@ pub fn search_range(selection: &Selection) -> KeyRange {
 }
 
 impl Search<'_> {
-    /// Reads the keys at a moment, or by default just before the incident that affected them.
+    /// Reads the keys at a restore point, or by default just before the incident that affected them.
     pub async fn past(&self, restore_point: Option<RestorePoint>) -> anyhow::Result<Past> {
         let Self { reader, selection, .. } = *self;
         let mut past = match (&selection.subject, restore_point, reader.source) {
             (Subject::Incident(_) | Subject::Revert(_), Some(_), _) => {
-                bail!("{} has its own moment; omit --at", selection.text)
+                bail!("{} has its own restore point; omit --at", selection.text)
             }
             (Subject::Revert(writes), ..) => self.before_undo(writes).await?,
             (Subject::Incident(id), ..) => self.before_incident_id(*id).await?,
@@ -232,9 +232,9 @@ impl Search<'_> {
     fn advice(&self) -> &'static str {
         match self.reader.source {
             Source::Archive(timelines) if timelines.len() > 1 => {
-                "before that is a gap; choose an older timeline with --timeline"
+                "there is a gap before that; choose an older timeline with --timeline"
             }
-            Source::Archive(_) => "`log` shows the changes, and --at takes any moment",
+            Source::Archive(_) => "`log` shows the changes, and --at takes any restore point",
             _ => USE_FROM,
         }
     }
@@ -533,7 +533,7 @@ impl Search<'_> {
     /// Finds out whether controllers have deleted the data of the volumes that the undo would restore.
     async fn trace_volumes(&self, past: &mut Past) -> anyhow::Result<()> {
         let (cluster, registry) = (self.reader.cluster, &self.selection.registry);
-        // Any volume may have had the policy `Delete` since the moment.
+        // Any volume may have had the policy `Delete` since the restore point.
         let is_volume = |key: &&Bytes| registry.name(key).is_some_and(|name| name.is_volume());
         let keys: Vec<_> = past.state.keys().filter(is_volume).cloned().collect();
         let reads = stream::iter(keys).map(|key| cluster.get(key, 0));
@@ -578,7 +578,7 @@ impl Search<'_> {
         Ok(())
     }
 
-    /// Finds out whether an API server has started since the moment, if a wipe has deleted the Leases that would show it. They are
+    /// Finds out whether an API server has started since the restore point, if a wipe has deleted the Leases that would show it. They are
     /// missing until the API server has recreated `kube-system`.
     async fn trace_api_servers(&self, past: &mut Past) -> anyhow::Result<()> {
         let registry = &self.selection.registry;

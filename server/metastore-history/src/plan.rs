@@ -1,6 +1,6 @@
-//! Compares the past with the present, and decides which keys an undo writes, and in which order.
+//! Compares the restore point with the current state, and decides which keys an undo writes, and in which order.
 //!
-//! The undo bypasses the API server, so the planner does its checks. It first checks each key on its own. Then it checks the state
+//! The undo bypasses the API server, so the planner must validate instead. It first checks each key on its own. Then it checks the state
 //! after the whole plan, and repeats that until no more writes are dropped. `docs/undo.md` lists the rules.
 
 mod after;
@@ -24,11 +24,11 @@ use crate::text::printable;
 /// The flags that control what a plan includes.
 #[derive(Clone, Default, clap::Args)]
 pub struct Options {
-    /// Also revert changed keys to the chosen moment. Nothing is deleted. Without this flag, the undo only restores missing keys
+    /// Also revert changed keys to the chosen restore point. Nothing is deleted. Without this flag, the undo only restores missing keys
     /// and reverts the edits of an incident
     #[arg(long)]
     pub overwrite: bool,
-    /// Like --overwrite, and also delete newer keys, so that all match the chosen moment
+    /// Like --overwrite, and also delete newer keys, so that all match the chosen restore point
     #[arg(long)]
     pub exact: bool,
     /// Let --exact or a revert delete these Kubernetes objects. No finalizer runs
@@ -52,7 +52,7 @@ pub struct Options {
     /// Also write objects that cannot be checked, mostly because they are encrypted. Encrypted volumes are never written
     #[arg(long)]
     pub with_unchecked: bool,
-    /// Write values even if nothing shows that the API server still accepts their encryption key, or their lack of one. If it
+    /// Write values without evidence that the API server still accepts their encryption key, or plaintext. If it
     /// does not, it can no longer list the resource
     #[arg(long)]
     pub trust_encryption_keys: bool,
@@ -153,7 +153,7 @@ pub struct Write {
     pub is_in_previous_unit: bool,
     /// Other keys that must still have these mod revisions, such as the claim of a volume.
     pub guards: Vec<(Bytes, i64)>,
-    /// The owners, the Namespace and the CRD, as far as the plan writes them. If one of those writes fails, so does this one.
+    /// The owners, the Namespace and the CRD, if the plan writes them. If one of those writes fails, so does this one.
     pub prerequisites: Vec<Bytes>,
     /// The key and the UID of a claim's owner, if the plan creates it. Without that owner the claim would be deleted with its data.
     pub owner: Option<(Bytes, Option<String>)>,
@@ -221,7 +221,7 @@ fn item(past: &Past, pair: &KeyValue) -> Item {
 pub struct Plan {
     /// In the order in which they are written.
     pub writes: Vec<Write>,
-    /// The keys that differ from the past but are not written, grouped by the reason.
+    /// The keys that differ from the restore point but are not written, grouped by the reason.
     pub skipped: BTreeMap<Reason, Vec<Item>>,
     pub warnings: Vec<String>,
 }
@@ -314,7 +314,7 @@ pub async fn plan(
 }
 
 impl Planner<'_> {
-    /// Reads a key as it is now.
+    /// Reads a key's current state.
     async fn now(&mut self, key: &Bytes) -> anyhow::Result<Option<KeyValue>> {
         if self.past.selection.contains(key) {
             return Ok(self.present.get(key).cloned());
@@ -325,7 +325,7 @@ impl Planner<'_> {
         Ok(self.outside[key].clone())
     }
 
-    /// Reads a key as it is after the plan.
+    /// Reads the state that a key will have after the plan.
     async fn after(&mut self, key: &Bytes, writes: &Writes) -> anyhow::Result<Option<KeyValue>> {
         match writes.get(key) {
             Some(write) => Ok(write.pair.clone()),
@@ -342,11 +342,11 @@ impl Planner<'_> {
         let Some(past) = self.past.state.get(root).and_then(|pair| self.registry.object(pair))
         else {
             bail!(
-                "{what} did not exist at that moment; choose another one with `incidents`, or check --kubernetes-prefix"
+                "{what} did not exist at the restore point; choose another one with `incidents`, or check --kubernetes-prefix"
             );
         };
         if past.marked_ms().is_some() {
-            bail!("{what} was being deleted at that moment; choose an earlier one");
+            bail!("{what} was being deleted at the restore point; choose an earlier one");
         }
         let present = self.present.get(root).and_then(|pair| self.registry.object(pair));
         if present
@@ -463,7 +463,7 @@ impl Planner<'_> {
                 WAS_MARKED
             })));
         }
-        // The release changes only the volume's status, which the comparisons below ignore.
+        // Releasing a volume changes only its status, which the comparisons below ignore.
         let [old_volume, new_volume] = [&old, &new].map(|object| registry.volume(object.as_ref()?));
         if action == Action::Change
             && old_volume.is_some_and(|volume| volume.claim.is_some() && !volume.is_released)
@@ -554,7 +554,7 @@ impl Planner<'_> {
                 && !self.past.has_volume_history
             {
                 warn(
-                    "the history since the moment is incomplete. If a controller has deleted this volume, its data is gone",
+                    "the history since the restore point is incomplete. If a controller has deleted this volume, its data is gone",
                 );
             }
             let original = self.past.state.get(&write.key).and_then(|pair| registry.object(pair));

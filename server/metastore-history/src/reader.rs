@@ -48,7 +48,7 @@ pub struct Coverage {
     pub gaps: Vec<String>,
 }
 
-/// The selected keys at a moment.
+/// The selected keys at a restore point.
 pub struct View {
     pub revision: i64,
     pub timeline: Option<u32>,
@@ -96,7 +96,7 @@ impl<'a> Reader<'a> {
         Ok(reader)
     }
 
-    /// Whether the source may be of another cluster.
+    /// Whether the source may come from another cluster.
     pub fn is_foreign(&self) -> bool {
         self.continuity == Continuity::Foreign
     }
@@ -243,7 +243,7 @@ impl<'a> Reader<'a> {
                     || self.cluster.replay(range, next, |events| visit(events, None)).await? > next
                 {
                     gaps.push(format!(
-                        "the archive ends at {}, revision {last}, and does not reach this cluster's present; a later deletion is not in it; if the archiver runs, wait for its next upload",
+                        "the archive ends at {}, revision {last}, which is behind this cluster; later deletions are not archived; if the archiver runs, wait for its next upload",
                         time(end.complete_ms)
                     ));
                 }
@@ -253,7 +253,7 @@ impl<'a> Reader<'a> {
         Ok(Coverage { first: first_visited.unwrap_or_default(), oldest, gaps })
     }
 
-    /// Reads the selected keys at a moment.
+    /// Reads the selected keys at a restore point.
     pub async fn view(
         &self,
         selection: &Selection,

@@ -17,7 +17,7 @@ pub struct Flags {
     /// that the cluster has not compacted]
     #[arg(long, value_name = "LOCATION")]
     pub from: Option<String>,
-    /// Read only this timeline of an archive [default: the newest that has the moment]
+    /// Read only this timeline of an archive [default: the newest that has the restore point]
     #[arg(long, value_name = "NUMBER", requires = "from")]
     pub timeline: Option<u32>,
 }

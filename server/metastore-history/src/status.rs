@@ -12,7 +12,7 @@ use crate::timeline::{End, MissingRevisions, Timeline};
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Status {
-    /// The oldest moment that can be exported.
+    /// The oldest restore point that can be exported.
     pub from: Option<String>,
     /// Every change up to this time is archived.
     pub until: Option<String>,
@@ -123,7 +123,7 @@ impl Status {
             ));
         }
         lines.push(format!(
-            "the newest archived moment is {:.0} s old; in an idle cluster it advances once a minute",
+            "the newest restore point is {:.0} s old; in an idle cluster it advances once a minute",
             self.lag_seconds
         ));
         lines

@@ -26,7 +26,7 @@ const UNCERTAINTY_MAX_MS: i64 = 2 * SECOND_MS;
 /// How many revisions [`Timeline::is_contradicted`] compares, and its timeout.
 const COMPARED_REVISIONS: i64 = 256;
 const COMPARE_TIMEOUT: Duration = Duration::from_secs(10);
-const TOO_OLD: &str = "the moment is older than the archive; `status` shows its start";
+const TOO_OLD: &str = "the restore point is older than the archive; `status` shows its start";
 
 /// The end of a timeline.
 #[derive(Clone, Copy, Debug)]
@@ -195,7 +195,7 @@ impl Timeline {
         Ok(None)
     }
 
-    /// Whether the cluster has other changes than this timeline shortly before a revision. Equal positions do not rule that out:
+    /// Whether the cluster has diverged from this timeline shortly before a revision. Equal positions do not rule that out:
     /// after a restore, the release of a lock can get the same revision again. False if they cannot be compared.
     pub async fn is_contradicted(&self, cluster: &Cluster, revision: i64) -> bool {
         let compare = async {
@@ -275,7 +275,7 @@ impl Timeline {
                 history.drop_until(after);
                 ensure!(
                     position.is_none_or(|position| position == history.base),
-                    "{} belongs to another history than the file before it; choose a moment up to revision {after}",
+                    "{} belongs to a different history than the file before it; choose a restore point up to revision {after}",
                     file.name
                 );
                 position = Some(history.end());
@@ -299,14 +299,18 @@ impl Timeline {
             last: missing_until,
             cause,
         };
-        let text = format!("{missing}; choose a moment before them{}", advice.unwrap_or_default());
+        let text =
+            format!("{missing}; choose a restore point before them{}", advice.unwrap_or_default());
         Err(anyhow::Error::new(missing).context(text))
     }
 
     /// Reads all changes up to a revision, and all snapshots.
     pub async fn verify(&self, until: i64, scratch_dir: &Path) -> anyhow::Result<()> {
         self.read(self.oldest_revision(), until, |_| Ok(())).await?;
-        ensure!(!self.snapshots.is_empty(), "it has no snapshot, so no moment can be exported");
+        ensure!(
+            !self.snapshots.is_empty(),
+            "it has no snapshot, so no restore point can be exported"
+        );
         let Bucket { store, key } = &self.bucket;
         for file in &self.snapshots {
             Snapshot::download(store, &file.name, key.clone(), scratch_dir).await?;
@@ -371,7 +375,7 @@ impl Timeline {
             |snapshot: &&SnapshotFile| time_ms.is_none_or(|time| snapshot.time_ms <= time);
         usable.clone().rfind(is_before).or(usable.next()).ok_or_else(|| match self.snapshots.first() {
             Some(first) => anyhow!(
-                "revision {revision} is older than the first snapshot of timeline {}; choose a moment from revision {} on",
+                "revision {revision} is older than the first snapshot of timeline {}; choose a restore point from revision {} on",
                 self.number,
                 first.revision
             ),
@@ -413,7 +417,7 @@ impl Timeline {
     }
 }
 
-/// Returns the timeline and the revision of a moment; without a moment, the end of the newest timeline. After a restore, several
+/// Returns the timeline and the revision of a restore point; by default, the end of the newest timeline. After a restore, several
 /// timelines can have the same revision; the newest one is used.
 pub async fn locate(
     timelines: &[Timeline],
@@ -446,7 +450,7 @@ pub async fn locate(
             _ => {}
         }
         if let Some(damage) = damage {
-            bail!("{damage}; choose a moment with --at");
+            bail!("{damage}; choose a restore point with --at");
         }
         let end_text = format!(
             "timeline {} ends at {}, revision {last}",
@@ -455,10 +459,10 @@ pub async fn locate(
         );
         match next {
             None => bail!(
-                "the moment is not archived yet: {end_text}; wait a few seconds, or choose an older timeline with --timeline"
+                "the restore point is not archived yet: {end_text}; wait a few seconds, or choose an older timeline with --timeline"
             ),
             Some(Timeline { start, .. }) => bail!(
-                "the moment is in a gap: {end_text}, and the next one begins at {}, revision {}, because {}",
+                "the restore point is in a gap: {end_text}, and the next one begins at {}, revision {}, because {}",
                 time(start.time_ms),
                 start.position.revision,
                 start.reason

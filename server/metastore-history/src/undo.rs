@@ -54,7 +54,7 @@ const NO_REVISION: i64 = -1;
 /// Maximum number of kinds or names in one line of the plan.
 const MAX_SHOWN: usize = 8;
 
-const WRITTEN_SINCE: &str = "a client has written them since the plan, or a namespace, CRD, owner, volume or claim that they need";
+const WRITTEN_SINCE: &str = "a client has written them since the plan, or changed a namespace, CRD, owner, volume or claim that they need";
 const STORAGE_DELETED: Reason =
     plan::reason::loss("they were deleted during the undo, and their data may be gone");
 const OUTDATED: &str = "the cluster has changed since the plan, and they no longer pass its checks";
@@ -66,7 +66,7 @@ pub struct Flags {
     pub source: source::Flags,
     /// A revision, a time such as 2026-12-20T12:00:00Z, or an age such as 2h [default: just before the incident; in a snapshot file
     /// its newest revision]
-    #[arg(long, value_name = "MOMENT")]
+    #[arg(long, value_name = "WHEN")]
     at: Option<RestorePoint>,
     #[command(flatten)]
     options: Options,
@@ -263,7 +263,7 @@ impl<'a> Undo<'a> {
         if plan.writes.is_empty() {
             anyhow::ensure!(
                 !past.state.is_empty() || flags.options.exact || past.is_revert(),
-                "{} had no keys at that moment; check its spelling and --namespace",
+                "{} had no keys at the restore point; check its spelling and --namespace",
                 past.selection.text
             );
             self.print_line("there is nothing to write");
@@ -474,7 +474,7 @@ impl<'a> Undo<'a> {
             ),
             (
                 is_old && has_objects,
-                "the moment is older than a day, and admission checks do not run for the old objects",
+                "the restore point is older than a day, and admission checks do not run for the old objects",
             ),
             (
                 self.flags.command_name.is_some()

@@ -262,7 +262,7 @@ impl ClientSocket {
     /// Starts accepting connections, if this member has the address. Until the member is ready, they reach only the web UI.
     ///
     /// # Errors
-    /// The socket cannot be registered with the runtime.
+    /// An I/O error if the socket cannot be registered with the runtime.
     pub fn accept(&mut self, threads: &Arc<ClientThreads>) -> io::Result<()> {
         let Some(socket) = self.socket.take() else { return Ok(()) };
         self.accepting_on = Some(socket.address().to_string());

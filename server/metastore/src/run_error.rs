@@ -22,7 +22,7 @@ pub enum RunError {
     #[error(transparent)]
     Tls(#[from] TlsError),
     /// An etcd data directory could not be imported.
-    #[error("cannot import the data directory of etcd: {0}")]
+    #[error("cannot import the etcd data directory: {0}")]
     Import(#[from] ImportError),
     /// The log cannot be opened, or corruption cannot be repaired.
     #[error(transparent)]

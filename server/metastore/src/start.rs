@@ -632,7 +632,7 @@ async fn stop(config: &Config, member: &Member, stop: &watch::Sender<bool>, is_g
     member.replication.consensus.shutdown().await;
     // Flushing traces blocks on the collector connection, which this thread drives.
     if traces::is_on() && tokio::task::spawn_blocking(traces::stop).await.is_err() {
-        tracing::warn!("the last traces were not sent");
+        tracing::warn!("failed to flush traces");
     }
     log_shutdown(config, "closed etcd server");
     // The process is about to exit. Closing the database would needlessly wait for its background work.

@@ -41,7 +41,7 @@ impl ClientOptions {
     /// Reads the global flags.
     ///
     /// # Errors
-    /// A TLS flag names an empty path, or the password prompt fails.
+    /// If a TLS flag names an empty path, or the password prompt fails.
     pub fn from_flags(arguments: &Arguments) -> Result<Self, Failure> {
         for name in ["cert", "key", "cacert"] {
             if arguments.is_set(name) && arguments.bytes(name).is_empty() {
@@ -78,7 +78,7 @@ impl ClientOptions {
     /// Replaces the endpoints with the usable SRV records of `--discovery-srv`, if there are any.
     ///
     /// # Errors
-    /// The DNS lookup fails or finds no records.
+    /// If the DNS lookup fails or finds no records.
     pub async fn discover(&mut self, arguments: &Arguments) -> Result<(), Failure> {
         let domain = arguments.text("discovery-srv");
         if domain.is_empty() {
@@ -111,7 +111,7 @@ impl ClientOptions {
     /// Returns the options for the destination of `make-mirror`, from the `--dest-` flags.
     ///
     /// # Errors
-    /// The password prompt fails.
+    /// If the password prompt fails.
     pub fn destination(&self, endpoint: &str, arguments: &Arguments) -> Result<Self, Failure> {
         Ok(Self {
             tls: tls(arguments, "dest-", false, false),
@@ -204,7 +204,7 @@ impl Client {
     /// Connects to the first endpoint that responds, and authenticates there.
     ///
     /// # Errors
-    /// No endpoint responds within the command timeout, or authentication fails.
+    /// If no endpoint responds within the command timeout, or authentication fails.
     pub async fn connect(options: &ClientOptions) -> Result<Self, Failure> {
         if options.endpoints.is_empty() {
             return Err(Failure::arguments("no endpoint is given"));

@@ -11,7 +11,7 @@ use crate::failure::Failure;
 /// Prompts for a password with echo turned off.
 ///
 /// # Errors
-/// The standard input ends or cannot be read.
+/// If the standard input ends or cannot be read.
 pub fn prompt_password(prompt: &str) -> Result<String, Failure> {
     eprint!("{prompt}");
     let stdin = std::io::stdin();
@@ -38,7 +38,7 @@ pub fn prompt_password(prompt: &str) -> Result<String, Failure> {
 /// Prompts twice for a new password.
 ///
 /// # Errors
-/// The password is empty, or the confirmation differs.
+/// If the password is empty, or the confirmation differs.
 pub fn prompt_new_password(user: &str) -> Result<String, Failure> {
     let ask = |prompt: String| {
         prompt_password(&prompt).map_err(|failure| {
@@ -67,7 +67,7 @@ pub fn read_word() -> String {
 /// Returns the argument at a position, or else all of stdin.
 ///
 /// # Errors
-/// The argument is missing, and stdin is empty.
+/// If the argument is missing, and stdin is empty.
 pub fn argument_or_input(arguments: &[OsString], position: usize) -> Result<Vec<u8>, Failure> {
     if let Some(argument) = arguments.get(position) {
         return Ok(argument.clone().into_vec());

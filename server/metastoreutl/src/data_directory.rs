@@ -197,7 +197,7 @@ fn from_etcd_directory(directory: &EtcdDirectory) -> Result<Value, Failure> {
     let mut summary = from_file(&directory.database())?;
     let last = member.entries.last();
     for (name, value) in [
-        ("kind", json!("data directory of etcd")),
+        ("kind", json!("etcd data directory")),
         ("memberId", json!(format!("{:x}", member.identity.member_id))),
         ("clusterId", json!(format!("{:x}", member.identity.cluster_id))),
         ("term", json!(member.vote.0)),

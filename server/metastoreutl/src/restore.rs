@@ -101,7 +101,7 @@ pub(super) fn open(path: &Path, skip_hash_check: bool) -> Result<BoltFile, Failu
                     format!("[{}]", numbers.join(" "))
                 };
                 return Err(failure(format!(
-                    "expected sha256 {}, got {}: the snapshot is damaged, take another copy",
+                    "expected sha256 {}, got {}: the snapshot is damaged, use another copy",
                     list(&stored),
                     list(&computed)
                 )));
@@ -172,7 +172,7 @@ impl Restored {
         .map_err(failure)?;
         if advertised.members.get(name) != Some(local_urls) {
             return Err(failure(format!(
-                "--initial-cluster has other URLs for {name:?} than \
+                "--initial-cluster has different URLs for {name:?} than \
                  --initial-advertise-peer-urls={}",
                 arguments.initial_advertise_peer_urls
             )));

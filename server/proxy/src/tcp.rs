@@ -199,7 +199,7 @@ impl Gateway {
         // A proxy must not delay small messages. These calls only fail on a dead connection.
         let _ = client.set_nodelay(true);
         let _ = server.set_nodelay(true);
-        // Both peers see for themselves how the connection ends.
+        // Errors need no report: both sides notice the closed connection.
         let _ = tokio::io::copy_bidirectional(&mut client, &mut server).await;
     }
 

@@ -1,4 +1,4 @@
-"""aetcd (asyncio, gRPC): every service that the library offers, once. Argument: host:port."""
+"""aetcd (asyncio, gRPC): calls each service that the library offers. Argument: host:port."""
 
 import asyncio
 import sys

@@ -16,15 +16,15 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     let Some((kind, content)) = input.split_first() else {
         return;
     };
-    let dir = tempfile::tempdir_in("/dev/shm").expect("memory for a file");
+    let dir = tempfile::tempdir_in("/dev/shm").expect("/dev/shm is writable");
     if *kind % 2 == 0 {
         let path = dir.path().join("0000000000000000-0000000000000000.wal");
-        std::fs::write(path, log(content)).expect("memory for a file");
+        std::fs::write(path, log(content)).expect("/dev/shm is writable");
         let _ = EtcdLog::read(dir.path(), 0, |_| true);
         return;
     }
     let path = dir.path().join("db");
-    std::fs::write(&path, database(content)).expect("memory for a file");
+    std::fs::write(&path, database(content)).expect("/dev/shm is writable");
     let Ok(file) = BoltFile::open(&path) else {
         return;
     };

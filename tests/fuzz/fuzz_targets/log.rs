@@ -60,7 +60,7 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     let term = state.last.map_or(1, |last| last.term);
     if next < u64::MAX / 2 && state.purged.is_none_or(|purged| purged.index < next) {
         let entry = LogEntry { index: next, term, payload: vec![7; 100].into() };
-        log.append(vec![entry], Box::new(|written| written.expect("a disk with room")));
+        log.append(vec![entry], Box::new(|written| written.expect("the disk has room")));
         drop(log);
         let reopened = open(&disk).expect("a log that opened once opens again");
         assert_eq!(reopened.state().last.map(|last| last.index), Some(next));

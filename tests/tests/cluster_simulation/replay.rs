@@ -21,7 +21,7 @@ use rand::{RngCore, SeedableRng};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::format::Writer;
 
-/// Set in the process that runs a scenario: its seed.
+/// The environment variable that passes the seed to the child process.
 const CHILD_SEED: &str = "METASTORE_SIMULATION_SEED";
 /// Real time after which a run counts as stuck in a loop. A run takes seconds.
 const RUN_TIMEOUT: Duration = Duration::from_secs(15 * 60);
@@ -61,12 +61,12 @@ impl Run {
     }
 }
 
-/// Runs the scenario in a new process. Must be called on the thread of a test, which the new process runs again up to this call.
+/// Runs the scenario in a new process. Call it from the test's own thread: the child reruns the test up to this call.
 pub(crate) fn run(seed: u64, scenario: Scenario) -> Run {
     run_in_child(&enter(scenario), seed)
 }
 
-/// Runs the seeds on all cores, until `visit` returns false or the seeds end. Called like [`run`].
+/// Runs the seeds on all cores, until `visit` returns false or none is left. Called like [`run`].
 pub(crate) fn run_all(
     seeds: impl Iterator<Item = u64> + Send,
     scenario: Scenario,

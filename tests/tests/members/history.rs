@@ -55,10 +55,10 @@ pub struct Setup {
     pub member: Member,
     client: Client,
     directory: TempDir,
-    /// The program and the address of the S3 server.
+    /// The binary and the address of the S3 server.
     s3: Option<(PathBuf, String)>,
     s3_process: Option<Process>,
-    /// Flags of each command.
+    /// Flags passed to every command.
     flags: Vec<String>,
 }
 
@@ -100,7 +100,7 @@ impl Setup {
         format!("--from={}", self.location())
     }
 
-    /// Returns the files of a directory of the history, in the order of their names.
+    /// Returns the files in a directory of the archive, sorted by name.
     fn files(&self, directory: &str) -> Vec<PathBuf> {
         let entries = fs::read_dir(self.path(&format!("buckets/bucket/history/{directory}")))
             .into_iter()
@@ -115,7 +115,7 @@ impl Setup {
     fn disconnect_bucket(&mut self) {
         self.s3_process = None;
         fs::rename(self.path("buckets"), self.path("away")).unwrap();
-        // An archiver that is faster has recreated the directory.
+        // Retry, because an archiver may recreate the directory concurrently.
         while fs::write(self.path("buckets"), "").is_err() {
             let _ = fs::remove_dir_all(self.path("buckets"));
         }
@@ -141,7 +141,7 @@ impl Setup {
         }
     }
 
-    /// Gives each command the file with one of [`AGE_KEYS`].
+    /// Makes all later commands use one of [`AGE_KEYS`].
     fn encrypt(&mut self, key: usize) {
         fs::write(self.path("age.key"), AGE_KEYS[key]).unwrap();
         self.flags = vec![format!("--age-key-file={}", self.path("age.key"))];
@@ -172,7 +172,7 @@ impl Setup {
         self.try_run(arguments).unwrap_or_else(|output| panic!("{arguments:?} failed:\n{output}"))
     }
 
-    /// Asserts that a command fails with a text.
+    /// Asserts that a command fails with this message.
     #[track_caller]
     fn assert_fails(&self, arguments: &[&str], text: &str) {
         assert_has(&self.try_run(arguments).expect_err("the command must fail"), text);
@@ -202,7 +202,7 @@ impl Setup {
         .unwrap();
     }
 
-    /// Starts an archiver. One with the same name has the same spool.
+    /// Starts an archiver. Archivers with the same name share a spool.
     pub fn start_archiver(&self, name: &str, flags: &[&str]) -> Archiver {
         let (address, log) =
             (format!("127.0.0.1:{}", free_port()), self.path(&format!("{name}.log")));
@@ -355,7 +355,7 @@ async fn restore_metastore(file: &str) -> Member {
     restored(&metastorectl().with_file_name("metastoreutl"), file, builder).await
 }
 
-/// A running `start_archiver`. If the test fails, its log is shown.
+/// A running archiver. If the test fails, its log is shown.
 pub struct Archiver {
     process: Process,
     address: String,

@@ -363,7 +363,7 @@ async fn a_revision_too_large_to_replicate_stalls_the_mirror() {
         };
         etcd.kv.clone().delete_range(delete).await.unwrap();
         let mirror = cluster.members[0].client();
-        faults::assert_rejects_writes(&mirror, &etcd, "members can send each other").await;
+        faults::assert_rejects_writes(&mirror, &etcd, "above the peer message limit").await;
     })
     .await;
 }
@@ -398,7 +398,7 @@ async fn only_one_mirror_can_cut_over_and_no_new_one_starts() {
         let late = MemberBuilder::new(Binary::MetaStore)
             .flag(format!("--mirror-endpoints={}", source.endpoint()));
         let (status, log) = late.run_until_exit().await;
-        assert!(!status.success() && log.contains("has the alarm CORRUPT"), "{log}");
+        assert!(!status.success() && log.contains("has a CORRUPT alarm"), "{log}");
     })
     .await;
 }

@@ -19,7 +19,7 @@ pub const PASSWORD_HASH_PREFIX: &str = "password-";
 pub enum Action {
     /// Do nothing, and requeue after this interval.
     Wait(Duration),
-    /// Create the identity of a new cluster. Fails if one already exists.
+    /// Create the identity ConfigMap of a new cluster. Fails if one already exists.
     CreateIdentity {
         /// The member that will bootstrap the cluster.
         seed: String,
@@ -29,7 +29,7 @@ pub enum Action {
         /// The cluster id that the members report.
         cluster_id: u64,
     },
-    /// Update the identity.
+    /// Update the identity ConfigMap.
     UpdateIdentity(IdentityChange),
     /// Apply the shared objects: Services, disruption budgets, configuration and so on.
     ApplyStaticObjects,
@@ -290,7 +290,7 @@ impl Action {
     }
 }
 
-/// An update to the identity.
+/// An update to the identity ConfigMap.
 #[derive(Clone, Debug, PartialEq)]
 pub enum IdentityChange {
     /// The seed is serving: record its cluster id, and the effective spec as known good.

@@ -58,9 +58,9 @@ impl Display for Action {
                 write!(f, "disarm the {kind} alarm of {:x}", alarm.member_id)
             }
             Self::EnableAuth => f.write_str("enable authentication"),
-            Self::SetRootPassword => f.write_str("set the password of root from its Secret"),
+            Self::SetRootPassword => f.write_str("set the root password from its Secret"),
             Self::ResetRootPassword { name } => {
-                write!(f, "restart {name} to reset the password of root")
+                write!(f, "restart {name} to reset the root password")
             }
             Self::DisableAuth => f.write_str("disable authentication"),
             Self::Task { name, step } => write!(f, "for the task {name}, {step}"),

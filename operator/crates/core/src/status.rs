@@ -357,7 +357,9 @@ fn members_spread(context: &Context<'_>) -> ConditionDraft {
             reasons::QUORUM_IN_ONE_ZONE,
             format!("a quorum runs in {key}={value}"),
         ),
-        None => ConditionDraft::as_expected("no quorum shares a node, or one of several zones"),
+        None => {
+            ConditionDraft::as_expected("no quorum shares a node, or a zone if there are several")
+        }
     }
 }
 

@@ -437,7 +437,7 @@ async fn foreign_certificate_is_not_overwritten() {
     harness.settle().await;
     assert_eq!(harness.get("secrets/c-server-tls"), secret);
     let status = harness.get("metastoreclusters/c")["status"].to_string();
-    assert!(status.contains("c-server-tls was not made by the operator"), "{status}");
+    assert!(status.contains("c-server-tls was not created by the operator"), "{status}");
 }
 
 #[tokio::test]

@@ -133,7 +133,7 @@ impl AuthState {
     /// Checks that the client sent credentials.
     ///
     /// # Errors
-    /// `user name is empty`.
+    /// `user name is empty`: the client must authenticate.
     pub fn check_identified(&self, identity: Option<&Identity>) -> Result<(), EtcdError> {
         match identity {
             None if self.enabled => Err(EtcdError::UserEmpty),

@@ -173,7 +173,7 @@ impl Certificate {
             // Policies only matter if a CA requires them, and such CAs are rejected.
             ParsedExtension::PolicyConstraints(_) | ParsedExtension::PolicyMappings(_) => {
                 self.unsupported =
-                    Some("it demands certificate policies, which are not checked".into());
+                    Some("it requires certificate policies, which are not checked".into());
                 true
             }
             ParsedExtension::CertificatePolicies(_)

@@ -59,7 +59,7 @@ impl Signature {
         if key.has_signed(scheme, &self.signed, &self.bytes) {
             Ok(())
         } else {
-            Err("x509: its signature was not made by this authority".to_owned())
+            Err("x509: it was not signed by this CA".to_owned())
         }
     }
 }

@@ -34,7 +34,7 @@ impl Authorities {
             certificates.push(Certificate::read(&certificate)?);
         }
         if certificates.is_empty() {
-            return Err("no certificate authority can be used: there is none in it".to_owned());
+            return Err("no certificate authority can be used: the file contains none".to_owned());
         }
         Ok(Self { certificates })
     }

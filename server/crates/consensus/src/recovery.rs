@@ -168,7 +168,7 @@ impl RecoveryGate {
             return Ok(());
         }
         let heartbeat = AppendEntriesRequest {
-            vote: vote_from_message(confirmation.vote.ok_or("a confirmation without a vote")?),
+            vote: vote_from_message(confirmation.vote.ok_or("the confirmation has no vote")?),
             prev_log_id: None,
             entries: Vec::new(),
             leader_commit: None,

@@ -336,7 +336,7 @@ impl Health {
             } else if record.is_rate_limited() {
                 DISK_KEEPS_FAILING
             } else {
-                "the repair begins when a member with intact storage leads"
+                "the repair begins when a member with intact storage is the leader"
             };
             return Some(format!("{CORRUPT}: {next}; the cause: {reason}"));
         }

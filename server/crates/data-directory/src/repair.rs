@@ -76,7 +76,7 @@ impl Storage<'_> {
     /// Opens the log. Begins or resumes a repair if the log is damaged, or if one was scheduled.
     ///
     /// # Errors
-    /// [`RepairError::Unrepairable`], with advice for the operator, or a log, engine or I/O error. No data is deleted.
+    /// [`RepairError::Unrepairable`], with advice for the administrator, or a log, engine or I/O error. No data is deleted.
     pub fn open(&self) -> Result<RaftLog, RepairError> {
         let log = self.open_or_repair()?;
         // A full disk must not prevent startup.

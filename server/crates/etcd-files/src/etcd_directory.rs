@@ -73,7 +73,7 @@ impl EtcdDirectory {
         }
         if log.snapshot_index > index + log.entries.len() as u64 {
             return Err(ImportError::Rejected(format!(
-                "the database of etcd ends at entry {index}, but its log has a snapshot at entry {}: start etcd once \
+                "etcd's database ends at entry {index}, but its log has a snapshot at entry {}: start etcd once \
                  more on this directory and stop it with SIGTERM",
                 log.snapshot_index
             )));
@@ -120,8 +120,8 @@ impl EtcdDirectory {
         }
         let files: Vec<_> = files.iter().map(|file| file.display().to_string()).collect();
         Err(ImportError::Rejected(format!(
-            "there are two stores, that of MetaStore in {} and that of etcd in {}. To continue with MetaStore's data, move those \
-             files of etcd away. To start from a restore, move {} away and put the restored directory in its place",
+            "there are two stores, MetaStore's in {} and etcd's in {}. To continue with MetaStore's data, move those \
+             etcd files away. To start from a restore, move {} away and put the restored directory in its place",
             self.member_directory.join("store").display(),
             files.join(", "),
             self.member_directory.display()
@@ -185,7 +185,7 @@ fn new_member(
     mut directory: Directory,
     lease_ttl_min: i64,
 ) -> Result<NewMember, ImportError> {
-    // Committed membership changes right after the database are imported as applied. That gives a position even to a
+    // Committed membership changes right after the applied index are imported as applied. That gives a position even to a
     // member killed soon after its first start, since these are its first entries.
     let committed = log.state.commit.unwrap_or_default();
     let is_change =
@@ -201,7 +201,7 @@ fn new_member(
                 0 => "etcd's log and database are empty: delete the data directory and start again"
                     .to_owned(),
                 _ => format!(
-                    "the log of etcd does not have entry {index}, with which its database ends: \
+                    "etcd's log lacks entry {index}, the last one in its database: \
                      start etcd once more on this directory and stop it with SIGTERM"
                 ),
             }));
@@ -286,7 +286,7 @@ pub fn import_at_start(options: &ImportAtStart<'_>, is_new: bool) -> Result<(), 
     if !path.is_file() {
         if holds_etcd_log(&source.log_directory) {
             return Err(ImportError::Rejected(format!(
-                "{} has a log of etcd, but its database {} is missing: restore a snapshot into an empty directory",
+                "{} has an etcd log, but its database {} is missing: restore a snapshot into an empty directory",
                 source.log_directory.display(),
                 path.display()
             )));
@@ -304,7 +304,7 @@ pub fn import_at_start(options: &ImportAtStart<'_>, is_new: bool) -> Result<(), 
     tracing::info!(
         path = %path.display(),
         size = human_bytes(fs::metadata(&path).map_or(0, |data| data.len())),
-        "found a data directory of etcd; importing it"
+        "found an etcd data directory; importing it"
     );
     let (database, member) = source.read(lease_ttl_min)?;
     let Imported { numbers } = import(&database, &member, &target, &mut |_| {})?;
@@ -313,7 +313,7 @@ pub fn import_at_start(options: &ImportAtStart<'_>, is_new: bool) -> Result<(), 
         "compact-revision" = numbers.compact_revision,
         "unapplied-entries" = member.entries.len(),
         took = ?started.elapsed(),
-        "imported the data directory of etcd"
+        "imported the etcd data directory"
     );
     Ok(())
 }

@@ -65,7 +65,7 @@ pub fn read_members(database: &BoltFile) -> Result<Directory, ImportError> {
         |what: String| ImportError::Rejected(format!("{}: {what}", database.path().display()));
     for (_, value) in database.rows("members")? {
         let member: StoredMember = serde_json::from_slice(&value)
-            .map_err(|error| damaged(format!("a member is damaged ({error})")))?;
+            .map_err(|error| damaged(format!("a member record is damaged ({error})")))?;
         let record = MemberRecord::from(member);
         directory.members.insert(record.id, record);
     }
@@ -156,7 +156,7 @@ fn read_v2_store(snapshot: &EtcdSnapshot) -> Result<Directory, ImportError> {
     directory.cluster_version = version.map(|version| version.value.clone());
     if root.list(&["1"]).next().is_some() {
         tracing::warn!(
-            "keys of etcd's API v2 are not imported: MetaStore has API v3 only, as etcd since 3.6"
+            "v2 keys are not imported: like etcd 3.6 and later, MetaStore supports only the v3 API"
         );
     }
     Ok(directory)

@@ -343,7 +343,7 @@ impl BoltFile {
                 return Err(self.damaged_page(page, "a row without a key"));
             }
             if walk.started && element.key <= walk.last_key.as_slice() {
-                return Err(self.damaged_page(page, "keys do not ascend"));
+                return Err(self.damaged_page(page, "keys are out of order"));
             }
             walk.started = true;
             walk.last_key.clear();
@@ -399,7 +399,7 @@ impl BoltFile {
         let page = self.meta.free_list;
         let (header, bytes) = self.read_page(page, Some(walk))?;
         if header.kind != KIND_FREE_LIST {
-            return Err(self.damaged_page(page, "the list of free pages is invalid"));
+            return Err(self.damaged_page(page, "the freelist is invalid"));
         }
         // If the count does not fit in the header, it precedes the list.
         let (skipped, count) = match header.count {
@@ -408,7 +408,7 @@ impl BoltFile {
         };
         let ids = bytes[HEADER_BYTES..].chunks_exact(8).skip(skipped);
         if count > ids.len() as u64 {
-            return Err(self.damaged_page(page, "the list of free pages extends beyond its page"));
+            return Err(self.damaged_page(page, "the freelist extends beyond its page"));
         }
         let free: Vec<u64> = ids.take(count as usize).map(|id| u64_at(id, 0)).collect();
         match free.iter().find(|id| **id < 2 || **id >= self.meta.pages) {
@@ -484,7 +484,7 @@ fn read_meta(path: &Path, file: &File, file_bytes: u64) -> Result<Meta, FileErro
             damaged(format!("a page cannot have {bytes} bytes"))
         }
         Some(Err(MetaError::Checksum) | Ok(_)) => {
-            damaged("the checksum of both of its first pages is wrong".to_owned())
+            damaged("both meta pages have a wrong checksum".to_owned())
         }
     })
 }

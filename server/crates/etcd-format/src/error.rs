@@ -27,7 +27,7 @@ pub enum FileError {
         found: String,
     },
     /// The file is inconsistent.
-    #[error("{} is damaged at byte {offset}: {what}; nothing was repaired, take another copy", path.display())]
+    #[error("{} is damaged at byte {offset}: {what}; nothing was repaired, use another copy", path.display())]
     Damaged {
         /// The file.
         path: PathBuf,

@@ -253,7 +253,7 @@ impl EtcdLog {
         if log.member_id == 0 {
             return Err(FileError::Foreign {
                 path: directory.to_owned(),
-                expected: "log of an etcd member",
+                expected: "write-ahead log from etcd",
                 found: "it has no member id".to_owned(),
             });
         }
@@ -268,7 +268,7 @@ impl EtcdLog {
         file: &LogFile,
     ) -> Result<(), FileError> {
         let data = record.data.unwrap_or_default();
-        let undecodable = |_| file.damaged("a record with the right checksum has no valid content");
+        let undecodable = |_| file.damaged("a record has a valid checksum but cannot be decoded");
         match record.kind.unwrap_or_default() {
             METADATA => {
                 let metadata = Metadata::decode(data).map_err(undecodable)?;
@@ -327,7 +327,7 @@ impl EtcdLog {
         let index = entry.index.unwrap_or_default();
         let position = (index - after - 1) as usize;
         if position > self.entries.len() {
-            return Err(file.damaged("entries are missing before an entry"));
+            return Err(file.damaged("there is a gap in the entry indexes"));
         }
         self.entries.truncate(position);
         self.entries.push(entry);
@@ -350,7 +350,7 @@ fn log_files(directory: &Path) -> Result<Vec<PathBuf>, FileError> {
     let Some((first, _)) = files.first() else {
         return Err(FileError::Foreign {
             path: directory.to_owned(),
-            expected: "log of an etcd member",
+            expected: "write-ahead log from etcd",
             found: "it has no .wal files".to_owned(),
         });
     };
@@ -435,7 +435,7 @@ impl LogFile {
             return Ok(None);
         }
         let Some(length) = self.read(8)? else {
-            return self.torn_tail_or_error(true, last, "a record is cut off");
+            return self.torn_tail_or_error(true, last, "a record is truncated");
         };
         let field = u64::from_le_bytes(length.try_into().expect("eight bytes"));
         if field == 0 {
@@ -452,7 +452,7 @@ impl LogFile {
         self.offset += 8;
         let Some(bytes) = self.read(length + padding)? else {
             self.offset -= 8;
-            return self.torn_tail_or_error(true, last, "a record is cut off");
+            return self.torn_tail_or_error(true, last, "a record is truncated");
         };
         let is_torn = has_empty_sector(&bytes, self.offset);
         let Ok(record) = Record::decode(&bytes[..length as usize]) else {
@@ -461,7 +461,7 @@ impl LogFile {
         let stored = record.checksum.unwrap_or_default();
         if record.kind == Some(CHECKSUM) {
             if self.checksum != 0 && stored != self.checksum {
-                return Err(self.damaged("it does not continue the file before it"));
+                return Err(self.damaged("its checksum does not match the previous file"));
             }
             self.checksum = stored;
         } else {

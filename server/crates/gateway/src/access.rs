@@ -35,10 +35,7 @@ impl AccessRules {
         if allows(&self.hosts, Some(&host)) {
             return None;
         }
-        tracing::warn!(
-            host,
-            "refused an HTTP request for a host that --host-whitelist does not name"
-        );
+        tracing::warn!(host, "refused an HTTP request for a host that is not in --host-whitelist");
         Some(http_response::error(StatusCode::MISDIRECTED_REQUEST, &unknown_host(&host)))
     }
 
@@ -59,7 +56,7 @@ impl AccessRules {
         }
         tracing::warn!(
             %origin,
-            "refused an HTTP request of a web page whose origin --cors does not name"
+            "refused an HTTP request from an origin that is not in --cors"
         );
         Some(http_response::error(
             StatusCode::FORBIDDEN,
@@ -131,7 +128,7 @@ fn host_name(authority: &str) -> String {
 fn unknown_host(host: &str) -> String {
     format!(
         "This member does not accept requests for the host {host:?}.\n\n\
-         A web page can give the address of this member a name of its own, and then read and write the\n\
+         A malicious web page can point its own host name at this member, and then read and write the\n\
          store from the browser of a visitor (\"DNS rebinding\", CVE-2018-5702). Without TLS only the names in\n\
          --host-whitelist are accepted. Use one of them, or add this one, or use TLS.\n"
     )

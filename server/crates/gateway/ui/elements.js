@@ -97,7 +97,7 @@ export const steps = (items) =>
     items.map((item) => h("li", h("div", typeof item === "string" ? command(item) : item))),
   );
 
-// Returns the first steps, shown while the store has no keys.
+// Returns the getting-started hints, shown while the store has no keys.
 export const firstSteps = (isReadOnly) => [
   h("h1", "MetaStore is running. Write your first key."),
   h("p", "Type this in a terminal. The key appears here as soon as it is written."),
@@ -230,7 +230,7 @@ export function arrows(list) {
   });
 }
 
-// Shows the entries of such a list as they are now. The focus stays on its entry, and goes to the first one if that is gone.
+// Updates the entries of such a list. The focus stays on its entry, and goes to the first one if that is gone.
 export function fill(list, entries, chosen) {
   const hasFocus = list.contains(document.activeElement);
   const links = entries.map((entry) => entry.closest("a") ?? entry.querySelector("a")).filter(Boolean);

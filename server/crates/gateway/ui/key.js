@@ -300,7 +300,7 @@ function editor({ signal }, key, entry, object) {
     );
   }
   const text = asText(entry.bytes);
-  // A text field would change line ends.
+  // A text field would change line endings.
   if (text === null || text.includes("\r"))
     return h("p", "This value cannot be edited as text. metastorectl can write any bytes.");
   const draft = drafts.get(key);

@@ -146,7 +146,7 @@ export async function show({ main, parameters: first, signal, status, reportErro
     searching.abort();
     searching = new AbortController();
     const { signal: superseded } = searching;
-    // Old names fade while a search takes long.
+    // Stale results are dimmed during a slow search.
     list.ariaBusy = "true";
     const text = typed(search);
     let isPrefix = !text || text.includes("/");

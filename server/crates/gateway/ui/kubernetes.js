@@ -10,13 +10,13 @@ let messages = null;
 
 export const isKubernetes = (bytes) => MAGIC.every((byte, at) => bytes[at] === byte);
 
-// The start of the frame in which Kubernetes 1.38 can compress a value (KEP-6264), the frame's header, and its largest content.
+// The compression frame of Kubernetes 1.38 (KEP-6264): its magic bytes, header size and maximum inflated size.
 const FRAME = [0x00, 0x6b, 0x38, 0x73];
 const HEADER_BYTES = 9;
 const INFLATED_BYTES_MAX = 1507328;
 const inflated = new WeakMap();
 
-// The content of a value that `inflate` has seen. Other values stay as they are.
+// Returns the decompressed value if `inflate` has cached it, and otherwise the input.
 export const content = (bytes) => inflated.get(bytes) ?? bytes;
 
 export async function inflate(bytes) {
@@ -88,7 +88,7 @@ function* read(bytes) {
       value |= BigInt(byte & 0x7f) << shift;
       if (byte < 0x80) return value;
     }
-    throw new RangeError("a number has no end");
+    throw new RangeError("truncated varint");
   };
   while (at < bytes.length) {
     const tag = Number(number());
@@ -99,7 +99,7 @@ function* read(bytes) {
       const length = kind === 2 ? Number(number()) : kind === 1 ? 8 : 4;
       if (tag < 8 || length > bytes.length - at) throw new RangeError("a field is too long");
       value = bytes.subarray(at, (at += length));
-    } else throw new RangeError("a field has no type");
+    } else throw new RangeError("unknown wire type");
     yield [tag >> 3, value];
   }
 }

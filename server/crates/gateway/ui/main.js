@@ -1,4 +1,4 @@
-// The frame around the views: navigation, the cluster's status at a glance, the login, and keyboard shortcuts.
+// The application shell: navigation, the cluster's status at a glance, the login, and keyboard shortcuts.
 
 import { logIn, logOut } from "./api.js";
 import { openDialog, h, table } from "./elements.js";

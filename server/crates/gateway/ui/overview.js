@@ -23,7 +23,7 @@ const EVENTS_SHOWN = 5;
 const names = (members) => new Intl.ListFormat("en").format(members.map(({ name }) => name));
 const taskLink = (id, text) => h("a", { href: `#/maintenance?open=${id}` }, text);
 
-// Returns the step for restarting a member. Members of the operator have the address POD.SERVICE.NAMESPACE.svc.
+// Returns the step for restarting a member. Operator-managed members have the address POD.SERVICE.NAMESPACE.svc.
 function restartStep({ name, host }) {
   const [, pod, namespace] = host?.match(/^([^.]+)\.[^.]+\.([^.]+)\.svc/) ?? [];
   return pod
@@ -337,7 +337,7 @@ const moment = (at) => (Date.now() - at < HALF_A_DAY_MILLISECONDS ? time(at, fal
 
 export async function show({ main, signal, status, isReadOnly }) {
   let at = null;
-  // The member that is emphasised. Until the pointer chooses one, it is the leader.
+  // The highlighted member: the hovered one, or the leader by default.
   let chosen = null;
   const plots = PLOTS.map(plot);
   const [top, members, span, events, end] = [

@@ -41,7 +41,7 @@ function series(id, measurements, now) {
   for (const measurement of measurements) all.set(measurement[0], measurement);
   const newest = Math.max(...all.keys());
   const rows = Array(POINTS).fill(EMPTY);
-  // A measurement is up to 5 seconds old, and a second is for delays.
+  // A measurement is up to 5 seconds old, plus a second for delays.
   const end = POINTS - 1 - Math.max(0, Math.floor((now - newest - 1) / STEP_SECONDS));
   for (const [time, measurement] of all) {
     const at = end - Math.round((newest - time) / STEP_SECONDS);
@@ -120,7 +120,7 @@ export async function update() {
     seconds < SECONDS ? `recent.json?seconds=${seconds}` : "recent.json",
     AbortSignal.timeout(TIMEOUT_MILLISECONDS),
   );
-  // After a login, the next request fetches the other members' past, too.
+  // After a login, the next request fetches the other members' earlier samples, too.
   lastPolled = wasAnonymous && !response.is_anonymous ? -Infinity : performance.now();
   wasAnonymous = response.is_anonymous;
   const members = response.members.sort((a, b) => (inOrder(a) < inOrder(b) ? -1 : 1));

@@ -263,7 +263,7 @@ impl Keyspace {
     /// Rejects a request that would exceed the quota, and raises the NOSPACE alarm.
     ///
     /// # Errors
-    /// `database space exceeded`.
+    /// `database space exceeded`. The client must free space before it retries.
     pub async fn check_quota(&self, cost: u64) -> Result<(), RequestError> {
         if cost == 0 || self.is_mirroring() {
             return Ok(());

@@ -407,7 +407,7 @@ impl ExpiryQueue {
     /// A lease's remaining time.
     ///
     /// # Errors
-    /// [`LeaseError::NotPrimary`] and [`LeaseError::NotFound`].
+    /// [`LeaseError::NotPrimary`] (retry on the leader) or [`LeaseError::NotFound`].
     pub fn remaining(&self, id: i64, now: Duration) -> Result<RemainingTime, LeaseError> {
         if !self.primary {
             return Err(LeaseError::NotPrimary);

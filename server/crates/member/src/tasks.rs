@@ -282,17 +282,17 @@ pub async fn set_root_password(member: &Member, password: &str) {
     while !member.replication.is_stopping() {
         match member.keyspace.set_root_password(password).await {
             Ok(true) => {
-                tracing::warn!("set the password of root from --root-password-file");
+                tracing::warn!("set the root password from --root-password-file");
                 return;
             }
             Ok(false) => return,
             // The password is too long, for example.
             Err(error @ RequestError::Unknown(_)) => {
-                tracing::error!(%error, "cannot set the password of root");
+                tracing::error!(%error, "cannot set the root password");
                 return;
             }
             Err(error) => {
-                tracing::warn!(%error, "failed to set the password of root, will try again");
+                tracing::warn!(%error, "failed to set the root password, will try again");
             }
         }
         tokio::time::sleep(RETRY_INTERVAL).await;

@@ -123,7 +123,7 @@ impl Mirror {
                 }
             }
             Err(error) => {
-                blockers.push(format!("the members of the source cluster are not known: {error}"))
+                blockers.push(format!("cannot list the source cluster's members: {error}"))
             }
         }
         if let Some(direct_write) = self.keyspace.state.mirror.last_direct_write()
@@ -140,7 +140,7 @@ impl Mirror {
         match self.resync_users().await {
             Ok(true) => {}
             Ok(false) => blockers.push("users and roles have just changed".to_owned()),
-            Err(error) => blockers.push(format!("users and roles are not known: {error}")),
+            Err(error) => blockers.push(format!("cannot read users and roles: {error}")),
         }
         if let Err(error) = self.keyspace.linearize().await {
             blockers.push(format!("this cluster is not catching up: {error}"));
@@ -273,7 +273,7 @@ impl Mirror {
         let _guard = self.cutover_lock.try_lock().map_err(|_| CutoverError::Running)?;
         if options.accepts_data_loss {
             if self.source_revision().await > 0 {
-                let why = "the source cluster responds and would still accept writes: cut over without --accept-data-loss, or stop it first";
+                let why = "the source cluster is reachable and would still accept writes: cut over without --accept-data-loss, or stop it first";
                 return Err(CutoverError::Rejected(why.to_owned()));
             }
         } else {

@@ -571,7 +571,7 @@ fn check_size(batch: &MirrorBatch, bytes_max: usize) -> Result<(), IngestError> 
         Ok(())
     } else {
         Err(IngestError::Permanent(format!(
-            "a change of the source cluster has {bytes} bytes, and members can send each other {bytes_max}"
+            "a change in the source cluster has {bytes} bytes, above the peer message limit of {bytes_max}"
         )))
     }
 }

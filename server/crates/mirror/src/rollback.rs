@@ -136,7 +136,7 @@ impl<'a> Replay<'a> {
         let alarms = mirror.alarms(AlarmAction::Get, 0, AlarmType::None).await?;
         if !alarms.alarms.is_empty() {
             let reason =
-                "the other cluster has an alarm; make a new one from a snapshot of this cluster";
+                "the other cluster has an alarm; recreate it from a snapshot of this cluster";
             return Err(rejected(reason.to_owned()));
         }
         let leases: LeaseLeasesResponse =
@@ -156,7 +156,7 @@ impl<'a> Replay<'a> {
             Ok(())
         } else {
             Err(rejected(
-            "users and roles have changed since the snapshot with which the other cluster began; make a new one"
+            "users and roles have changed since the snapshot that seeded the other cluster; recreate it"
                 .to_owned(),
         ))
         }
@@ -198,7 +198,7 @@ impl<'a> Replay<'a> {
         let (from, newest) = (self.revision + 1, reader.revision());
         if from > newest + 1 {
             return Err(rejected(format!(
-                "the other cluster is at revision {}, and this one at {newest}: it did not begin with a snapshot of this one, or \
+                "the other cluster is at revision {}, and this one at {newest}: it was not restored from a snapshot of this one, or \
                  a client has written to it",
                 self.revision
             )));
@@ -209,7 +209,7 @@ impl<'a> Replay<'a> {
         let scan = read.await.map_err(|_| RequestError::from(EtcdError::Stopped))?;
         let scan = scan.map_err(|error| match RequestError::from(error) {
             RequestError::Etcd(EtcdError::Compacted) => rejected(format!(
-                "revision {from} has been compacted here, and the other cluster lacks it; make a new one from a new snapshot"
+                "revision {from} has been compacted here, and the other cluster lacks it; recreate it from a new snapshot"
             )),
             error => error.into(),
         });

@@ -32,7 +32,7 @@ pub enum SeedError {
     UserMissing,
     /// The source has the CORRUPT alarm, which stays raised forever after a cutover.
     #[error(
-        "the cluster of --mirror-endpoints has the alarm CORRUPT: its members differ, or another cluster has cut \
+        "the cluster at --mirror-endpoints has a CORRUPT alarm: its members differ, or another cluster has cut \
          over from it; to join that one, set --initial-cluster-state=existing"
     )]
     Corrupt,

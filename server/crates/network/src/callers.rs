@@ -15,7 +15,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a listener may be blocked before a warning is logged.
 const WARN_AFTER: Duration = Duration::from_secs(1);
 
-/// Who connects to a listener, in ascending priority. All are blocked before the store and the log run out.
+/// Who connects to a listener, in ascending priority. All are blocked before storage runs out of descriptors.
 #[derive(Clone, Copy, Debug)]
 pub enum Callers {
     /// Clients, which are untrusted.

@@ -1,4 +1,4 @@
-//! Log errors, with advice for the operator.
+//! Log errors, with advice for the administrator.
 
 use std::io;
 use std::path::{Path, PathBuf};

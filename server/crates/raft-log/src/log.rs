@@ -95,7 +95,7 @@ impl RaftLog {
     /// # Errors
     ///
     /// [`LogError::Corrupt`] if acknowledged data is damaged, which needs a repair. `Locked`, `WrongIdentity`,
-    /// `Foreign`, `UnsupportedVersion`, `InvalidOptions` and `Io` need the operator.
+    /// `Foreign`, `UnsupportedVersion`, `InvalidOptions` and `Io` need manual intervention.
     pub fn open(
         disk: Arc<dyn Disk>,
         directory: &Path,
@@ -126,7 +126,7 @@ impl RaftLog {
     ///
     /// # Errors
     ///
-    /// The same as [`RaftLog::open`]: a fatal [`LogError`] such as `Corrupt` or `Io`.
+    /// A [`LogError`] such as `Corrupt`, which needs a repair, or `Io`. The member must not use the log.
     pub fn open_inline(
         disk: Arc<dyn Disk>,
         directory: &Path,
@@ -141,7 +141,7 @@ impl RaftLog {
     ///
     /// # Errors
     ///
-    /// The same as [`RaftLog::open`]: a fatal [`LogError`] such as `Corrupt` or `Io`.
+    /// A [`LogError`] such as `Corrupt`, which needs a repair, or `Io`. The member must not use the log.
     pub fn open_stepwise(
         disk: Arc<dyn Disk>,
         directory: &Path,
@@ -290,7 +290,7 @@ impl RaftLog {
                 && let Some(entry) = inner.cache.get(kept.index)
                 && entry.term != kept.term
             {
-                return Err(invalid("the entry to truncate after has another term"));
+                return Err(invalid("the entry to truncate after has a different term"));
             }
             inner.cache.truncate(first_removed);
             inner.state.last = last_kept;

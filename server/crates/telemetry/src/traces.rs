@@ -88,7 +88,7 @@ pub fn stop() {
     if let Some(state) = STATE.get()
         && let Err(error) = state.provider.shutdown_with_timeout(FLUSH_TIMEOUT)
     {
-        tracing::warn!(%error, "the last traces were not sent");
+        tracing::warn!(%error, "failed to flush traces");
     }
 }
 

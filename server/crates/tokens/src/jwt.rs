@@ -142,7 +142,7 @@ impl Keys {
             }
             (Some(key), _) | (None, Some(key)) => key,
             (None, None) => {
-                return Err(missing_key("give priv-key, or pub-key to only check tokens"));
+                return Err(missing_key("set priv-key, or pub-key to only verify tokens"));
             }
         };
         if private.as_ref().is_some_and(|key| key.choose_scheme(&[scheme]).is_none()) {
@@ -207,7 +207,7 @@ impl JwtProvider {
         let name = options.get("sign-method").copied().unwrap_or_default();
         let Some((name, method)) = METHODS.iter().find(|(known, _)| *known == name) else {
             let known = METHODS.map(|(name, _)| name).join(", ");
-            let detail = format!("sign-method is one of {known}, not {name:?}");
+            let detail = format!("sign-method must be one of {known}, not {name:?}");
             return Err(TokenOptionsError::invalid(detail));
         };
         Ok(Self { method: name, keys: Keys::read(*method, options)?, ttl })

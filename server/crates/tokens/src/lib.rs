@@ -85,7 +85,7 @@ impl TokenProvider {
             "jwt" => Ok(Self::Jwt(Box::new(JwtProvider::from_options(&options)?))),
             "" => Ok(Self::None),
             other => Err(TokenOptionsError::invalid(format!(
-                "the kind of token is simple or jwt, not {other:?}"
+                "the token type must be simple or jwt, not {other:?}"
             ))),
         }
     }

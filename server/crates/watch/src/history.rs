@@ -26,7 +26,7 @@ pub trait History: Send + Sync + 'static {
     /// Reads about `max_bytes` of events in `from..=to` whose keys match `key_filter`, in whole revisions.
     ///
     /// # Errors
-    /// [`HistoryError::Compacted`] when `from` is below the compact revision.
+    /// [`HistoryError::Compacted`] if `from` is below the compact revision: cancel the watcher.
     fn events(
         &self,
         from: i64,

@@ -150,7 +150,7 @@ const RESPONSE_FIELDS_BYTES_MAX: usize = 64;
 
 /// Length of the first entry of encoded `events`.
 fn entry_len(entries: &[u8]) -> usize {
-    assert_eq!(entries[0], EVENTS_FIELD_KEY, "an entry of events starts with its key");
+    assert_eq!(entries[0], EVENTS_FIELD_KEY, "each event starts with its field tag");
     let mut content = &entries[1..];
     let length = prost::encoding::decode_varint(&mut content).expect("the hub wrote this length");
     entries.len() - content.len() + length as usize

@@ -334,7 +334,7 @@ fn cutoff_ms(mut snapshots_ms: Vec<i64>, now_ms: i64, retention_ms: i64, pause_m
     later_ms.saturating_sub(remaining_ms)
 }
 
-/// Returns the files that are not needed to restore any moment after `cutoff_ms`, in steps. Each step leaves a valid history.
+/// Returns the files that are not needed to restore any restore point after `cutoff_ms`, in steps. Each step leaves a valid history.
 fn expired(timelines: &[Timeline], cutoff_ms: i64, now_ms: i64) -> Vec<Vec<String>> {
     let mut steps = Vec::new();
     for (position, timeline) in timelines.iter().enumerate() {

@@ -286,7 +286,7 @@ impl<'a> Uploader<'a> {
         let written = other.as_ref().unwrap_or(file);
         anyhow::ensure!(
             written.last_revision() > file.base.revision,
-            "{name} has other revisions than its name"
+            "{name} contains revisions that do not match its name"
         );
         let end = End { position: written.end(), complete_ms: written.complete_ms };
         self.other = other;

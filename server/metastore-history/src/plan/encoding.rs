@@ -1,4 +1,4 @@
-//! Checks that today's API server can decode a value. One that it cannot decode breaks every list of its resource.
+//! Checks that the running API server can decode a value. One that it cannot decode breaks every list of its resource.
 //!
 //! The API server's configuration is not in the store, so the current values serve as evidence of it.
 
@@ -15,7 +15,7 @@ use crate::selection::prefixed;
 #[derive(Clone, Default)]
 struct Usage {
     encodings: HashSet<Encoding>,
-    /// The encodings of the values that were written after the moment.
+    /// The encodings of the values that were written after the restore point.
     newer: HashSet<Encoding>,
     /// The mod revision of the oldest value in each encoding.
     oldest: HashMap<Encoding, i64>,
@@ -127,7 +127,7 @@ impl Planner<'_> {
         Ok(usage.clone())
     }
 
-    /// Returns the identities of the API servers at the moment and now. Each start of a process has a new one.
+    /// Returns the identities of the API servers at the restore point and now. Each restart creates a new one.
     async fn api_servers(&mut self) -> anyhow::Result<(BTreeSet<String>, BTreeSet<String>)> {
         let registry = self.registry;
         let identity = |pair: &KeyValue| registry.lease_holder(pair);

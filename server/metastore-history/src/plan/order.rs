@@ -43,7 +43,7 @@ impl Planner<'_> {
                 && let Some(object) = registry.object(&pair)
                 && match object.uid() {
                     Some(uid) => uid == owner.uid && object.marked_ms().is_none(),
-                    // The object must be older than the moment, or it has another UID.
+                    // The object must be older than the restore point, or it has another UID.
                     None => {
                         object.matches_resource(&owner.kind)
                             && (writes.contains_key(&key)
@@ -83,7 +83,7 @@ impl Planner<'_> {
             .map(|(key, object)| ((object.name.namespace, object.name.name), *key))
             .collect();
 
-        // Each object, with those of its owners that are created, too.
+        // Maps each object to its owners that the plan also creates.
         let mut pending: BTreeMap<&Bytes, Vec<&Bytes>> = BTreeMap::new();
         for (key, object) in &objects {
             let (mut owners, mut has_live_owner) = (Vec::new(), object.owners().is_empty());

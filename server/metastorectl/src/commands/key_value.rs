@@ -106,7 +106,7 @@ pub(super) const COMMANDS: &[Command] = &[
 /// Parses `--consistency`.
 ///
 /// # Errors
-/// The value is neither `l` nor `s`.
+/// If the value is neither `l` nor `s`.
 pub(super) fn is_serializable(consistency: &str) -> Result<bool, Failure> {
     match consistency {
         "s" => Ok(true),

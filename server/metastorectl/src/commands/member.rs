@@ -21,7 +21,7 @@ pub(super) const COMMANDS: &[Command] = &[
                 "learner",
                 Kind::Boolean,
                 "false",
-                "Add it as a learner, so that it catches up before it counts for the quorum",
+                "Add it as a learner, so that it catches up before it counts towards the quorum",
             ),
         ],
         |context| Box::pin(add(context)),
@@ -51,7 +51,7 @@ pub(super) const COMMANDS: &[Command] = &[
     command(
         &["member", "promote"],
         "<memberID>",
-        "Promote a learner that has caught up to a voter",
+        "Promote a caught-up learner to a voter",
         &[],
         |context| Box::pin(promote(context)),
     ),

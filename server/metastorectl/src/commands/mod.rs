@@ -205,7 +205,7 @@ impl Context {
     /// Connects to the first endpoint that responds.
     ///
     /// # Errors
-    /// No endpoint responds within the command timeout, or authentication fails.
+    /// If no endpoint responds within the command timeout, or authentication fails.
     pub async fn client(&self) -> Result<Client, Failure> {
         Client::connect(&self.options).await
     }
@@ -223,7 +223,7 @@ fn commands() -> impl Iterator<Item = &'static Command> {
 /// Runs the command that the arguments name.
 ///
 /// # Errors
-/// The command line is invalid or the command fails. The caller prints the message and exits with the code.
+/// If the command line is invalid or the command fails. The caller prints the message and exits with the code.
 pub fn run(arguments: &[OsString]) -> Result<(), Failure> {
     let (command, rest) = match find(arguments)? {
         ParsedCommand::Command(command, rest) => (command, rest),

@@ -96,7 +96,7 @@ impl Printer {
     /// Creates the printer for a format name.
     ///
     /// # Errors
-    /// There is no such format.
+    /// If there is no such format.
     pub fn new(format: &str, hex: bool) -> Result<Self, Failure> {
         let format = match format {
             "simple" => Format::Simple,
@@ -144,7 +144,7 @@ impl Printer {
     /// Get.
     ///
     /// # Errors
-    /// The format does not support this response. The same holds for the other methods.
+    /// If the format does not support this response. The same holds for the other methods.
     pub fn range(&self, response: &pb::RangeResponse) -> PrintResult {
         self.show(
             response,

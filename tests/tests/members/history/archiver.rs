@@ -1,4 +1,4 @@
-//! `start_archiver`, and the commands that read an archive, under faults.
+//! The archiver, and the commands that read an archive, under faults.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -19,7 +19,7 @@ impl Setup {
         log.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
     }
 
-    /// Asserts that the history has each revision after the first one once.
+    /// Asserts that the archive has every revision after the first exactly once.
     async fn assert_all_archived(&self) {
         let newest = self.revision().await;
         assert_eq!(self.wait_archived(newest).await["gaps"], 0);
@@ -56,7 +56,7 @@ impl Setup {
     }
 }
 
-/// Writes a key again and again until it is aborted. The number is the last acknowledged revision.
+/// Writes a key in a loop until aborted. The counter holds the last acknowledged revision.
 fn writer(client: Client) -> (tokio::task::JoinHandle<()>, Arc<AtomicI64>) {
     let acknowledged = Arc::new(AtomicI64::new(0));
     let last = acknowledged.clone();
@@ -103,7 +103,7 @@ async fn compacted_keys_are_restored_from_an_encrypted_archive() {
             "metastore_history_lag_seconds",
         );
 
-        // From the present backwards, which needs no snapshot.
+        // Rewinds from the live state, which needs no snapshot.
         let snapshot = &setup.files("000001/snapshots")[0];
         archiver.stop();
         fs::rename(snapshot, setup.path("snapshot")).unwrap();
@@ -113,13 +113,13 @@ async fn compacted_keys_are_restored_from_an_encrypted_archive() {
         );
         assert_eq!(setup.keys("a/").await, expected);
 
-        // From the snapshot forwards, because the cluster has compacted the end of the history.
+        // Replays from the snapshot, because the cluster has compacted the end of the history.
         fs::rename(setup.path("snapshot"), snapshot).unwrap();
         setup.delete_prefix("a/").await;
         setup.advance_and_compact().await;
         assert_has(
             &setup.run(&["undo", "prefix=a/", &setup.from(), "--yes"]),
-            "a later deletion is not in it",
+            "later deletions are not archived",
         );
         assert_eq!(setup.keys("a/").await, expected);
 
@@ -141,7 +141,7 @@ async fn compacted_keys_are_restored_from_an_encrypted_archive() {
         setup.start_archiver("mistaken", &[]).wait_logged("use the right --age-key-file").await;
         setup.flags.clear();
         setup.assert_fails(&["log", "prefix=a/", &setup.from()], "use --age-key-file");
-        // An archiver that lacks the key must not go on in plain text.
+        // An archiver that lacks the key must not continue in plaintext.
         setup.start_archiver("careless", &[]).wait_logged("use --age-key-file").await;
         assert!(setup.files("000002").is_empty());
     })
@@ -155,7 +155,7 @@ async fn random_failures_of_two_archivers_and_the_bucket_leave_no_gap() {
         let mut random = StdRng::seed_from_u64(seed);
         let mut setup = Setup::new().await;
         let flags = ["--merge-interval=1s"];
-        // As when one archiver has made the directory, and not yet its first file.
+        // Simulates an archiver that has created the directory but not its first file.
         fs::create_dir_all(setup.path("buckets/bucket/history/000001")).unwrap();
         let mut archivers =
             vec![setup.start_archiver("0", &flags), setup.start_archiver("1", &flags)];
@@ -234,7 +234,7 @@ async fn an_incident_can_span_the_end_of_the_archive() {
         setup.delete_prefix("b").await;
         setup.put("other", "").await;
         setup.advance_and_compact().await;
-        setup.assert_fails(&["undo", "key=b", &setup.from()], "a later deletion is not in it");
+        setup.assert_fails(&["undo", "key=b", &setup.from()], "later deletions are not archived");
         setup.assert_fails(
             &["undo", "key=b", &setup.from(), &at],
             "wait for the archiver's next upload",
@@ -267,7 +267,7 @@ async fn the_time_that_an_archiver_reports_can_be_restored() {
         let setup = Setup::new().await;
         let archiver = setup.start_synced_archiver(&[]).await;
         let revision = setup.put_archived("a", "").await;
-        // Without changes, the end of the bucket moves only now and then.
+        // Without changes, the archive's end time advances only with heartbeats.
         for _ in 0..5 {
             sleep(Duration::from_millis(300)).await;
             let until = archiver.status()["until"].as_str().unwrap().to_owned();
@@ -381,7 +381,7 @@ async fn a_gap_is_reported_and_never_bridged() {
         );
         assert_has(&setup.exported(&lost.to_string()).unwrap_err(), &reason);
         assert_eq!(setup.exported(&archived.to_string()), Ok(archived));
-        setup.assert_fails(&["undo", "prefix=a/", &setup.from()], "before that is a gap");
+        setup.assert_fails(&["undo", "prefix=a/", &setup.from()], "there is a gap before that");
         setup.run(&["undo", "prefix=a/", &setup.from(), "--yes", &format!("--at={archived}")]);
         assert_eq!(setup.keys("a/").await, expected);
         eventually("the archiver reports the gap", TIMEOUT, || async {
@@ -476,7 +476,7 @@ async fn another_clusters_archiver_waits_until_the_first_has_stopped() {
         let setup = Setup::new().await;
         let first = setup.start_synced_archiver(&[]).await;
         let other = Member::start(subject()).await;
-        // The longer interval makes it wait longer than a busy machine can hold the first one up.
+        // A longer interval, so that it does not take over if a busy machine delays the first archiver.
         let second =
             setup.start_archiver("other", &["--endpoints", &other.endpoint(), "--interval=500ms"]);
         second.wait_logged("give each cluster its own --to").await;
@@ -518,7 +518,7 @@ async fn a_damaged_or_missing_file_is_reported_and_the_next_snapshot_ends_the_ga
         setup.assert_fails(&verify, "Error: timeline 1 is missing revisions 3 to 3");
         assert_eq!(setup.exported("2"), Ok(2));
 
-        // Only a snapshot has the users, so a new user makes one.
+        // Only snapshots contain users, so adding a user triggers one.
         setup.ctl(&["user", "add", "ann:secret"]);
         eventually("there is a second snapshot", TIMEOUT, || async {
             setup.files("000001/snapshots").get(1).cloned().ok_or(String::new())
@@ -721,11 +721,11 @@ async fn a_wrong_key_loses_no_spooled_file_and_a_new_key_triggers_a_snapshot() {
         let revision = setup.put("a", "").await;
         let waiting = || fs::read_dir(setup.path("archiver")).unwrap().count();
         let before = waiting();
-        eventually("the changes wait", TIMEOUT, || async {
+        eventually("changes are spooled", TIMEOUT, || async {
             (waiting() > before + 1).then_some(()).ok_or(String::new())
         })
         .await;
-        // A kill could cut the last file.
+        // SIGKILL could truncate the last file.
         archiver.stop();
         setup.compact(revision).await;
         setup.reconnect_bucket();

@@ -183,7 +183,7 @@ async fn a_crd_is_restored_with_its_objects_in_existing_namespaces() {
         setup.delete_objects(&["example.com", DEFINITION]).await;
         setup.assert_fails(
             &["undo", "crd/others.example.com", "--at=3"],
-            "did not exist at that moment",
+            "did not exist at the restore point",
         );
         let text = setup.try_run(&["undo", "crd/parcels.example.com", "--yes"]).unwrap_err();
         assert_has(&text, "Parcel gone/one: their namespaces are gone");

@@ -31,7 +31,7 @@ impl Setup {
         self.client.kv.clone().txn(request).await.unwrap();
     }
 
-    /// Makes random changes until the archiver logs a text, and some more.
+    /// Makes random changes until the archiver logs a message, and then a few more.
     async fn change_until(&self, random: &mut StdRng, archiver: &Archiver, text: &str) {
         let mut remaining = 50;
         while remaining > 0 {

@@ -20,7 +20,7 @@ async fn a_deleted_prefix_is_restored_and_the_undo_can_be_reverted() {
         let deleted = setup.delete_prefix("a/").await;
         setup.put("a/2", "new").await;
         setup.put("a/3", "new").await;
-        // The end of a lease is not the deletion that the user means.
+        // A lease expiry is not the deletion that the user wants to undo.
         setup.put_leased("a/lock", "", ended).await;
         setup.revoke(ended).await;
         let (before, untouched) = (setup.keys("a/").await, setup.revision().await);
@@ -111,7 +111,7 @@ async fn a_key_written_after_the_plan_is_not_overwritten() {
             .collect();
         assert_eq!(values, ["a/1=old", "a/2=new", "a/4=old"]);
 
-        // As the operator does it: the plan and the writes are two runs.
+        // Plans and writes in separate runs, as the operator does.
         let restore_point = format!("--at={}", setup.put("b/1", "old").await);
         setup.put("b/1", "wrong").await;
         let undo = ["undo", "prefix=b/", "--exact", &restore_point];
@@ -206,8 +206,10 @@ async fn sequential_deletions_are_one_incident_and_compacted_ones_need_a_snapsho
             &["undo", "prefix=a/", "--from", &file, "--at=99"],
             &format!("has the revisions 1 to {whole}"),
         );
-        setup
-            .assert_fails(&["undo", "prefix=typo/", "--from", &file], "had no keys at that moment");
+        setup.assert_fails(
+            &["undo", "prefix=typo/", "--from", &file],
+            "had no keys at the restore point",
+        );
         setup.run(&["undo", "prefix=a/", "--yes", "--from", &file]);
         assert_eq!(setup.keys("a/").await, original);
         setup.run(&["undo", "key=a/1", "--yes", "--exact", "--from", &file, "--at=2"]);

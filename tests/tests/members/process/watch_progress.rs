@@ -1,4 +1,4 @@
-//! Early progress notifications, sent unasked when a kube-apiserver is about to wait for one.
+//! Early progress notifications, sent proactively when a kube-apiserver is about to wait for one.
 
 use metastore_proto::etcdserverpb as pb;
 use metastore_tests::{Binary, Client, Member, MemberBuilder};

@@ -195,7 +195,7 @@ async fn migrate_copies_a_stopped_etcd_member() {
         etcd.terminate().await;
         let inspected = run(&metastoreutl(), &["inspect", text(etcd.data_dir())]);
         let inspected: serde_json::Value = serde_json::from_str(&inspected).unwrap();
-        assert_eq!(inspected["kind"], "data directory of etcd");
+        assert_eq!(inspected["kind"], "etcd data directory");
         assert_eq!(inspected["revision"], expected.revision);
         assert_eq!(inspected["index"], inspected["appliedIndex"]);
         let data = dir.path("ours");

@@ -214,7 +214,7 @@ async fn corrupt_snapshots_are_rejected_with_a_clear_error() {
         std::fs::write(&database, &bytes[..3 * 4096]).unwrap();
         let (status, log) = builder.data_dir(&data).run_until_exit().await;
         assert!(!status.success());
-        assert!(log.contains("cannot import the data directory of etcd"), "{log}");
+        assert!(log.contains("cannot import the etcd data directory"), "{log}");
         assert!(database.is_file());
         assert!(!data.join("member/identity.json").exists());
     })

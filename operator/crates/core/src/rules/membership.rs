@@ -102,7 +102,7 @@ fn await_first_start(
         remove("the new member is no longer needed")
     } else if waits_for_other_class(context, member) {
         remove(
-            "the new member is waiting for a volume of a storage class that the spec no longer names",
+            "the new member is waiting for a volume whose storage class is no longer in the spec",
         )
     } else if member.phase == MemberPhase::Joining && member.join_list != members {
         Step::act(

@@ -171,7 +171,7 @@ pub(crate) fn recover_quorum(context: &Context<'_>) -> Option<Step> {
     Some(restart_failed_member(context).unwrap_or_else(|| {
         Step::hold(
             Part::Cluster,
-            "the cluster has no quorum: waiting for its members. If their data is lost for good, continue with one of \
+            "the cluster has no quorum: waiting for its members. If their data is permanently lost, continue with one of \
              them: `kubectl metastore recover`",
         )
     }))
@@ -222,7 +222,7 @@ fn rejection_reason(context: &Context<'_>, request: &RecoverQuorumTask) -> Optio
     if damage(context.observed, survivor).is_some() {
         return Some(format!("the storage of {name} is damaged: {better} must be the survivor"));
     }
-    Some(format!("{better} has received more than {name}: it must be the survivor"))
+    Some(format!("{better} is more up to date than {name}: it must be the survivor"))
 }
 
 /// Returns the member with the most committed entries if the survivor has fewer or is not responding, since recovering

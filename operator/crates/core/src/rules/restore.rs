@@ -64,7 +64,7 @@ fn prepare(context: &Context<'_>) -> Option<Step> {
     let task = observed.tasks.iter().find(|task| task.name == restore.task)?;
     let request = task.spec.restore_in_place.as_ref()?;
     let finish_task = |phase, result: String| {
-        let why = "the task cannot be done; nothing was changed";
+        let why = "the task cannot run; nothing was changed";
         Some(Step::act(Action::finish_task(&task.name, phase, result), why))
     };
     let record = context.identity.restore.as_ref();

@@ -170,7 +170,8 @@ fn start_seed(context: &Context<'_>, seed: &MemberObservation) -> Step {
     }
     if is_forming && waits_for_other_class(context, seed) {
         let action = Action::DeleteMember { name: name.clone(), deletes_claim: true };
-        let why = "the first member is waiting for a volume of a storage class that the spec no longer names";
+        let why =
+            "the first member is waiting for a volume whose storage class is no longer in the spec";
         return Step::act(action, why);
     }
     if seed.desired_replicas == 0 && !context.spec.hibernated {

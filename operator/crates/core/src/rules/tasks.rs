@@ -30,10 +30,10 @@ pub(crate) fn reconcile_auth(context: &Context<'_>) -> Option<Step> {
         (true, true) => match context.observed.login {
             Login::OnlyRoot => Some(Step::act(
                 Action::EnableAuth,
-                "the operator's user is missing, or has another password",
+                "the operator's user is missing, or has a different password",
             )),
             Login::RootPasswordChanged => {
-                Some(Step::act(Action::SetRootPassword, "the Secret of root has a new password"))
+                Some(Step::act(Action::SetRootPassword, "the root Secret has a new password"))
             }
             Login::Unknown | Login::Operator | Login::Refused => None,
         },

@@ -311,7 +311,7 @@ impl Link {
                 Err("the member is recovering".into())
             }
             Some(Outcome::Failed(reason)) => Err(reason),
-            None => Err("a response without a result".into()),
+            None => Err("the response has no result".into()),
         }
     }
 }
@@ -352,7 +352,7 @@ fn request_from_message(message: peer::AppendRequest) -> std::result::Result<Req
         })
         .collect::<std::result::Result<_, String>>()?;
     Ok(Request {
-        vote: vote_from_message(message.vote.ok_or("an append without a vote")?),
+        vote: vote_from_message(message.vote.ok_or("the append has no vote")?),
         prev_log_id: message.previous.map(log_id_from_message),
         leader_commit: message.committed.map(log_id_from_message),
         entries,

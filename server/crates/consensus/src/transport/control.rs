@@ -144,7 +144,7 @@ fn vote_request_from_message(
     message: peer::VoteRequest,
 ) -> Result<VoteRequest<TypeConfig>, String> {
     Ok(VoteRequest {
-        vote: vote_from_message(message.vote.ok_or("a vote request without a vote")?),
+        vote: vote_from_message(message.vote.ok_or("the vote request has no vote")?),
         last_log_id: message.last_log.map(log_id_from_message),
         leadership_transfer: message.leadership_transfer,
     })
@@ -162,7 +162,7 @@ pub(crate) fn vote_response_from_message(
     message: peer::VoteResponse,
 ) -> Result<VoteResponse<TypeConfig>, String> {
     Ok(VoteResponse {
-        vote: vote_from_message(message.vote.ok_or("a vote response without a vote")?),
+        vote: vote_from_message(message.vote.ok_or("the vote response has no vote")?),
         vote_granted: message.granted,
         last_log_id: message.last_log.map(log_id_from_message),
     })
@@ -182,7 +182,7 @@ fn transfer_request_from_message(
     message: peer::TransferLeaderRequest,
 ) -> Result<TransferLeaderRequest<TypeConfig>, String> {
     Ok(TransferLeaderRequest::new(
-        vote_from_message(message.from_leader.ok_or("a transfer without a vote")?),
+        vote_from_message(message.from_leader.ok_or("the transfer has no vote")?),
         message.to,
         message.last_log.map(log_id_from_message),
     ))

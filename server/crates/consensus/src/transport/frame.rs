@@ -100,7 +100,7 @@ impl Decoder for FrameDecoder {
         let length = header.get_u32_le() as usize;
         let checksum = header.get_u32_le();
         if length > self.message_bytes_max {
-            return Err(invalid(format!("a frame of {length} bytes")));
+            return Err(invalid(format!("frame too large: {length} bytes")));
         }
         if buffer.len() < HEADER_BYTES + length {
             buffer.reserve(HEADER_BYTES + length - buffer.len());
@@ -109,7 +109,7 @@ impl Decoder for FrameDecoder {
         buffer.advance(HEADER_BYTES);
         let message = buffer.split_to(length).freeze();
         if crc32c::crc32c(&message) != checksum {
-            return Err(invalid("a frame with a wrong checksum".into()));
+            return Err(invalid("frame checksum mismatch".into()));
         }
         self.counters.bytes_received.fetch_add((HEADER_BYTES + length) as u64, Ordering::Relaxed);
         Ok(Some(message))

@@ -144,9 +144,9 @@ async fn transfer(
             Some(Outcome::Corrupt(reason)) => {
                 link.rejected_snapshots.fetch_add(1, Ordering::Relaxed);
                 link.dialer.health.request_scrub();
-                return Err(io::Error::other(format!("the receiver rejects it: {reason}")));
+                return Err(io::Error::other(format!("the receiver rejected it: {reason}")));
             }
-            None => return Err(io::Error::other("a response without a result")),
+            None => return Err(io::Error::other("the response has no result")),
         }
     }
 }
@@ -281,13 +281,13 @@ impl SnapshotService {
     ) -> io::Result<(RaftVote, SnapshotOf<TypeConfig, SnapshotFiles>, Incoming)> {
         let first: peer::SnapshotFrame = connection.reader.expect(self.progress_timeout).await?;
         let Some(peer::snapshot_frame::Frame::Start(start)) = first.frame else {
-            return Err(io::Error::other("a snapshot without a start"));
+            return Err(io::Error::other("missing SnapshotStart frame"));
         };
         if start.files.len() > FILES_MAX {
             return Err(io::Error::other("too many files"));
         }
         let vote = vote_from_message(
-            start.vote.ok_or_else(|| io::Error::other("a snapshot without a vote"))?,
+            start.vote.ok_or_else(|| io::Error::other("the snapshot has no vote"))?,
         );
         let meta = SnapshotMeta {
             last_log_id: start.position.map(log_id_from_message),
@@ -357,7 +357,7 @@ impl SnapshotService {
         }
         let last: peer::SnapshotFrame = connection.reader.expect(self.progress_timeout).await?;
         let Some(peer::snapshot_frame::Frame::End(end)) = last.frame else {
-            return Err(io::Error::other("a snapshot without an end"));
+            return Err(io::Error::other("missing SnapshotEnd frame"));
         };
         if end.checksums != checksums {
             return Err(io::Error::other("checksum mismatch in a received file"));

@@ -179,7 +179,7 @@ async fn leadership_is_not_transferred_to_an_unresponsive_member() {
     let leader = cluster.leader().await;
     let target = leader % 3 + 1;
     cluster.network.isolate(target);
-    eventually("the leader misses the target", || {
+    eventually("the leader loses contact with the target", || {
         let progress = cluster.consensus(leader).progress();
         let target = progress.iter().find(|peer| peer.id == target)?;
         target.last_contact.is_none_or(|age| age > test_options().election_timeout).then_some(())

@@ -111,7 +111,7 @@ impl JsonReader {
 /// Writes an encoded message as JSON.
 ///
 /// # Errors
-/// The bytes are not a message of this type, which indicates a bug in the service.
+/// If the bytes are not a message of this type, which indicates a bug in the service.
 pub fn decode(
     message: Bytes,
     descriptor: &MessageDescriptor,
@@ -125,7 +125,7 @@ pub fn decode(
 /// Formats an encoded message for a log, with protobuf's JSON names. Secrets and stored values are redacted.
 ///
 /// # Errors
-/// The bytes are not a message of this type.
+/// If the bytes are not a message of this type.
 pub fn decode_for_log(
     message: Bytes,
     descriptor: &MessageDescriptor,

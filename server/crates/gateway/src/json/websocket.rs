@@ -1,5 +1,4 @@
-//! Websockets to the gateway, as etcd wraps it: each message of the client is a line of the request's
-//! body, each line of the response a message to the client.
+//! Websocket transport, as in etcd: each client message is a line of the request body, and each response line a message.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -27,7 +26,7 @@ const MESSAGE_QUEUE_CAPACITY: usize = 16;
 /// The cookie that may hold a token.
 const TOKEN_COOKIE: &str = "token";
 
-/// Marks a request whose body does not end with its message.
+/// Marks a request whose body stays open after its first message.
 #[derive(Clone, Copy, Debug)]
 pub struct OpenEnded;
 
@@ -85,7 +84,7 @@ pub fn upgrade<S: Callee>(
     tokio::spawn(async move {
         match upgraded.await {
             Ok(upgraded) => serve(gateway, call, upgraded).await,
-            Err(error) => tracing::debug!(%error, "a websocket was not opened"),
+            Err(error) => tracing::debug!(%error, "websocket upgrade failed"),
         }
     });
     let mut response = Response::new(ResponseBody::default());

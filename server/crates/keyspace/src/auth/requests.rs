@@ -165,7 +165,7 @@ impl Keyspace {
     /// Checks that the client has sent valid credentials.
     ///
     /// # Errors
-    /// `invalid auth token`, `user name is empty`.
+    /// `invalid auth token` or `user name is empty`: the client must authenticate.
     pub async fn check_identified(&self, credentials: &Credentials) -> Result<(), EtcdError> {
         self.authorize(credentials, AuthState::check_identified).await.map(|_| ())
     }

@@ -54,7 +54,7 @@ pub fn renew(consensus: &Consensus, leases: &LeaseManager, id: i64) -> Result<Re
 /// Returns a lease's remaining TTL, provided that this member is certain to be the leader.
 ///
 /// # Errors
-/// [`LeaseError::NotPrimary`] and [`LeaseError::NotFound`].
+/// [`LeaseError::NotPrimary`] (retry on the leader) or [`LeaseError::NotFound`].
 pub fn remaining(
     consensus: &Consensus,
     leases: &LeaseManager,

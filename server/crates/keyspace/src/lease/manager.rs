@@ -147,7 +147,7 @@ impl LeaseManager {
     /// Returns a lease's remaining TTL as the leader of `term`.
     ///
     /// # Errors
-    /// [`LeaseError::NotPrimary`] and [`LeaseError::NotFound`].
+    /// [`LeaseError::NotPrimary`] (retry on the leader) or [`LeaseError::NotFound`].
     pub fn remaining(&self, term: u64, id: i64) -> Result<RemainingTime, LeaseError> {
         self.state.lock().queue_of(term)?.remaining(id, self.now())
     }

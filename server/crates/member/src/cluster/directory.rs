@@ -74,7 +74,7 @@ impl MemberDirectory {
             Request::MemberUpdate(update) => self.apply_update(applier, update)?,
             Request::ClusterVersionSet(set) => self.apply_cluster_version(applier, set.version),
             Request::DowngradeInfoSet(set) => self.apply_downgrade(applier, set),
-            other => unreachable!("{other:?} is not about members"),
+            other => unreachable!("{other:?} is not a cluster request"),
         }
         Ok(self.list())
     }

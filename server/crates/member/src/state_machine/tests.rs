@@ -483,7 +483,7 @@ fn a_replaced_database_is_removed_when_its_last_reader_is_done() {
     let old = follower.dir.path().join("store/0");
     follower.install_from(&leader);
     assert_eq!(reader.revision(), 6);
-    assert!(reader.hash().is_ok(), "a reader goes on with the old state");
+    assert!(reader.hash().is_ok(), "a reader keeps the old state");
     assert!(old.exists());
     drop(reader);
     eventually("the replaced database is removed", || !old.exists());

@@ -26,7 +26,7 @@ impl Revocations {
         if let Err(error) = revocations.serials() {
             tracing::warn!(
                 error,
-                "the list of revoked certificates cannot be read; connections with a certificate \
+                "the certificate revocation list cannot be read; connections with a certificate \
                  are rejected until it can"
             );
         }

@@ -352,7 +352,7 @@ pub fn reference_page() -> String {
 # Metrics
 
 What `/metrics` on the client port shows, in Prometheus' text format. Metrics that begin with `metastore_` are our own.
-All others have the name, type, labels and buckets that they have in etcd 3.7, so dashboards and alerts for etcd go on
+All others have the name, type, labels and buckets that they have in etcd 3.7, so dashboards and alerts for etcd keep
 working. The last column is also the `# HELP` line.
 [User guide](../user-guide.md#monitoring) · [dashboard and alerts](../monitoring/README.md)
 
