@@ -13,7 +13,7 @@ use kube::runtime::{Controller, watcher};
 use kube::{Client, Resource, ResourceExt};
 use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{
-    Access, GivenPassword, MetaStoreCluster, MetaStoreUser, UserPermission, names,
+    Access, AppliedPassword, MetaStoreCluster, MetaStoreUser, UserPermission, names,
 };
 use metastore_operator_core::{
     KeyRange, USER_ROLE_PREFIX, may_change_users, user_changes, user_status, user_wait_reason,
@@ -154,7 +154,7 @@ async fn sync_user(
     user: &MetaStoreUser,
     cluster_id: &str,
     client: &MemberClient,
-) -> anyhow::Result<GivenPassword> {
+) -> anyhow::Result<AppliedPassword> {
     let name = user.login_name();
     let observed = client.user(&name).await?;
     if observed.is_foreign() {
@@ -170,7 +170,7 @@ async fn sync_user(
         let reason = reasons::SECRET_NOT_FOUND;
         return Err(Rejection { reason, message }.into());
     };
-    let desired = GivenPassword {
+    let desired = AppliedPassword {
         secret_version: secret.metadata.resource_version.unwrap_or_default(),
         cluster_id: cluster_id.to_owned(),
     };
@@ -223,7 +223,7 @@ fn permission(permission: &UserPermission) -> (KeyRange, Access) {
 async fn report(
     context: &Context,
     user: &MetaStoreUser,
-    outcome: Result<&GivenPassword, &anyhow::Error>,
+    outcome: Result<&AppliedPassword, &anyhow::Error>,
     now: Timestamp,
 ) -> kube::Result<()> {
     let outcome = outcome.map_err(|error| match error.downcast_ref::<Rejection>() {

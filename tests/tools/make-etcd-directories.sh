@@ -58,7 +58,7 @@ build_binaries() {
 
 client() { echo "http://127.0.0.1:$((base + 2 * $1))"; }
 peer() { echo "http://127.0.0.1:$((base + 2 * $1 + 1))"; }
-ctl() { "$etcdctl" --endpoints="$(client "${asked:-0}")" "$@"; }
+ctl() { "$etcdctl" --endpoints="$(client "${target:-0}")" "$@"; }
 
 # start MINOR NUMBER CLUSTER STATE FLAG...: starts a member.
 start() {
@@ -84,8 +84,8 @@ stop() {
 
 kill_all() { [[ ${#running[@]} == 0 ]] || stop KILL "${!running[@]}"; }
 
-# until_works COMMAND...: retries the command for up to 30 seconds.
-until_works() {
+# retry COMMAND...: retries the command for up to 30 seconds.
+retry() {
   local attempt
   for ((attempt = 0; attempt < 300; attempt++)); do
     "$@" >/dev/null 2>&1 && return
@@ -98,7 +98,7 @@ until_works() {
 
 healthy() {
   local number
-  for number in "$@"; do asked=$number until_works ctl get health; done
+  for number in "$@"; do target=$number retry ctl get health; done
 }
 
 cluster() {
@@ -137,9 +137,9 @@ load() {
 
 # join MINOR NUMBER CLUSTER FLAG...: a member joins as a learner, as with kubeadm, and is promoted.
 join() {
-  until_works ctl member add "m$2" --learner --peer-urls="$(peer "$2")"
+  retry ctl member add "m$2" --learner --peer-urls="$(peer "$2")"
   start "$1" "$2" "$3" existing "${@:4}"
-  until_works ctl member promote "$(id_of "$2")"
+  retry ctl member promote "$(id_of "$2")"
   healthy "$2"
 }
 
@@ -172,13 +172,13 @@ lifecycle() {
   join "$1" 1 "$(cluster 0 1)" "${flags[@]}"
   join "$1" 2 "$(cluster 0 1 2)" "${flags[@]}"
   join "$1" 3 "$(cluster 0 1 2 3)" "${flags[@]}"
-  asked=1 until_works ctl member remove "$(id_of 0)"
+  target=1 retry ctl member remove "$(id_of 0)"
   stop KILL 0
   rm -r "$data/m0"
-  asked=1
+  target=1
   healthy 1 2 3
   # Member 3 moves to the peer port of the removed member.
-  until_works ctl member update "$(id_of 3)" --peer-urls="$(peer 0)"
+  retry ctl member update "$(id_of 3)" --peer-urls="$(peer 0)"
   stop TERM 3
   peer_url=$(peer 0) start "$1" 3 "$(cluster 1 2 3)" existing "${flags[@]}" --backend-batch-interval=1h
   healthy 1 2 3
@@ -205,7 +205,7 @@ restored() {
     --initial-cluster="$(cluster 2)" --initial-advertise-peer-urls="$(peer 2)" --data-dir="$data/m2" >/dev/null 2>&1
   rm "$work/snapshot.db"
   start "$1" 2 "$(cluster 2)" new
-  asked=2
+  target=2
   healthy 2
   ctl put after restore >/dev/null
   stop KILL 2
@@ -224,7 +224,7 @@ upgraded() {
       start "$minor" "$number" "$(cluster 0)" existing --snapshot-count=15
     done
     for ((number = 0; number <= newest; number++)); do healthy "$number"; done
-    until_works has_version "$minor"
+    retry has_version "$minor"
     ctl put upgraded "$minor" >/dev/null
     newest=$((newest + 1))
     join "$minor" "$newest" "$(cluster $(seq 0 "$newest"))" --snapshot-count=15
@@ -237,8 +237,8 @@ has_version() { curl --silent "$(client 0)/version" | grep -q "\"etcdcluster\":\
 
 # ---------------------------------------------------------------------------------------------
 
-# ask MINOR: restarts the members on a copy of their directories, and records their responses.
-ask() {
+# record_responses MINOR: restarts the members on a copy of their directories, and records their responses.
+record_responses() {
   local number original=$data
   data=$work/copy
   rm -rf "$data"
@@ -251,7 +251,7 @@ ask() {
     fi
   done
   healthy "${numbers[@]}"
-  asked=${numbers[0]}
+  target=${numbers[0]}
   mkdir "$original/expected"
   ctl member list -w json >"$original/expected/members.json"
   ctl endpoint hashkv -w json >"$original/expected/hash.json"
@@ -267,10 +267,10 @@ ask() {
 make() {
   [[ ${#wanted[@]} == 0 || " ${wanted[*]} " == *" $1 "* ]] || return 0
   say "creating $1"
-  state=$1 base=$4 data=$work/$1 asked=0 numbers=()
+  state=$1 base=$4 data=$work/$1 target=0 numbers=()
   mkdir "$data"
   "$2" "$3"
-  ask "${5:-$3}"
+  record_responses "${5:-$3}"
   [[ ! -f $work/snapshot.db ]] || mv "$work/snapshot.db" "$data/snapshot.db"
   # etcd preallocates 64 MB per WAL file. The trailing zeros are packed as a sparse hole.
   rm -rf "$work/sparse"

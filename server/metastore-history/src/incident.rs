@@ -292,16 +292,16 @@ impl Detector {
         if !event.is_deletion && event.pair.version == 1 {
             return self.record_creation(&event.pair);
         }
-        let is_marked = |object: &Option<Object>| {
-            object.as_ref().is_some_and(|object| object.marked_ms().is_some())
+        let is_terminating = |object: &Option<Object>| {
+            object.as_ref().is_some_and(|object| object.deletion_ms().is_some())
         };
-        if is_marked(&before) {
-            if !event.is_deletion && !is_marked(&after) {
+        if is_terminating(&before) {
+            if !event.is_deletion && !is_terminating(&after) {
                 self.record_creation(&event.pair);
             }
             return;
         }
-        let is_edit = !event.is_deletion && !is_marked(&after);
+        let is_edit = !event.is_deletion && !is_terminating(&after);
         let object = before.as_ref().or(after.as_ref());
         let name =
             registry.name(&event.pair.key).filter(|_| object.is_some() || event.lacks_previous());
@@ -438,7 +438,8 @@ impl Detector {
         if name.name.starts_with(HELM_RELEASE) {
             // Helm also deletes old records in each upgrade.
             let release = self.releases.remove(&candidate.key);
-            let release = release.filter(|(marked, _)| is_near(*marked, when, 2 * ROUTINE_MS));
+            let release =
+                release.filter(|(terminating, _)| is_near(*terminating, when, 2 * ROUTINE_MS));
             let is_deployed = match object.filter(|object| object.is_readable()) {
                 Some(object) => object.json()["metadata"]["labels"]["status"] == "deployed",
                 None => version <= 2,

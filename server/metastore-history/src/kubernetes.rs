@@ -142,8 +142,8 @@ impl Registry {
     }
 
     /// Whether this is an object that is marked for deletion.
-    pub fn is_marked(&self, pair: &KeyValue) -> bool {
-        self.object(pair).is_some_and(|object| object.marked_ms().is_some())
+    pub fn is_terminating(&self, pair: &KeyValue) -> bool {
+        self.object(pair).is_some_and(|object| object.deletion_ms().is_some())
     }
 
     /// Returns a hash of a value, without the fields that controllers update routinely. It is valid only in this process.
@@ -363,7 +363,7 @@ impl Object<'_> {
     }
 
     /// Returns the `deletionTimestamp`.
-    pub fn marked_ms(&self) -> Option<i64> {
+    pub fn deletion_ms(&self) -> Option<i64> {
         Some(self.metadata.as_ref()?.deletion_timestamp?.milliseconds())
     }
 

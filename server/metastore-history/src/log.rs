@@ -169,13 +169,16 @@ impl Printer<'_> {
         let manager = object.as_ref().and_then(|object| object.writer(before.as_ref()));
         let manager = manager.filter(|_| !deletes && !event.lacks_previous());
         let managed_ms = manager.and_then(|manager| manager.time).map(Time::milliseconds);
-        let marked = object.as_ref().filter(|object| deletes && object.name.resource != "pods");
-        if let Some(marked_ms) = marked.and_then(Object::marked_ms).filter(|_| when.is_estimate) {
-            when = When { time_ms: Some(marked_ms), is_estimate: false, ..when };
+        let terminating =
+            object.as_ref().filter(|object| deletes && object.name.resource != "pods");
+        if let Some(deletion_ms) =
+            terminating.and_then(Object::deletion_ms).filter(|_| when.is_estimate)
+        {
+            when = When { time_ms: Some(deletion_ms), is_estimate: false, ..when };
         }
         // The `managedFields` of a restored value name the client that wrote it long ago.
         let was_deleted =
-            object.as_ref().filter(|object| object.marked_ms().is_none()).and_then(Object::uid);
+            object.as_ref().filter(|object| object.deletion_ms().is_none()).and_then(Object::uid);
         let was_deleted = was_deleted.is_some_and(|uid| self.deleted.remove(uid));
         let latest = before
             .iter()

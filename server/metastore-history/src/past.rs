@@ -28,7 +28,7 @@ const RECENT_MS: i64 = 5 * SECOND_MS;
 const MAX_CANDIDATES_SHOWN: usize = 10;
 
 /// The target of an undo.
-pub struct Past {
+pub struct PastState {
     /// The user's selection, narrowed to an incident, and with the volumes of its claims.
     pub selection: Selection,
     pub revision: i64,
@@ -55,7 +55,7 @@ pub struct Past {
     pub is_foreign: bool,
 }
 
-impl Past {
+impl PastState {
     fn new(selection: Selection, revision: i64, state: State) -> Self {
         let (
             timeline,
@@ -116,7 +116,7 @@ pub fn search_range(selection: &Selection) -> KeyRange {
 
 impl Search<'_> {
     /// Reads the keys at a restore point, or by default just before the incident that affected them.
-    pub async fn past(&self, restore_point: Option<RestorePoint>) -> anyhow::Result<Past> {
+    pub async fn past(&self, restore_point: Option<RestorePoint>) -> anyhow::Result<PastState> {
         let Self { reader, selection, .. } = *self;
         let mut past = match (&selection.subject, restore_point, reader.source) {
             (Subject::Incident(_) | Subject::Revert(_), Some(_), _) => {
@@ -139,7 +139,11 @@ impl Search<'_> {
     }
 
     /// Reads a selection, the volumes of its claims, and the Leases of the API servers.
-    async fn at(&self, selection: Selection, restore_point: RestorePoint) -> anyhow::Result<Past> {
+    async fn at(
+        &self,
+        selection: Selection,
+        restore_point: RestorePoint,
+    ) -> anyhow::Result<PastState> {
         let registry = &self.selection.registry;
         let leases = registry.key("leases", API_SERVER_LEASES);
         let mut wider = selection.clone();
@@ -148,7 +152,7 @@ impl Search<'_> {
                 vec![registry.key(VOLUMES, ""), registry.key(SNAPSHOT_VOLUMES, ""), leases.clone()];
         }
         let view = self.reader.view(&wider, restore_point).await?;
-        let mut past = Past::new(selection, view.revision, view.state);
+        let mut past = PastState::new(selection, view.revision, view.state);
         let selected = past.state.values().filter(|pair| past.selection.contains(&pair.key));
         let volumes: Vec<_> =
             selected.filter_map(|pair| registry.volume_of(&registry.object(pair)?)).collect();
@@ -167,11 +171,11 @@ impl Search<'_> {
 
     /// Reads the newest revision of a snapshot. If the whole selection was deleted by then, it goes back to before the deletion.
     /// If the snapshot has another incident, it fails: only the user knows whether that is the accident.
-    async fn in_snapshot(&self, newest: i64) -> anyhow::Result<Past> {
+    async fn in_snapshot(&self, newest: i64) -> anyhow::Result<PastState> {
         let past = self.at(self.selection.clone(), RestorePoint::Revision(newest)).await?;
         let is_deleted = match self.selection.root() {
             Some(root) => {
-                past.state.get(root).is_none_or(|pair| self.selection.registry.is_marked(pair))
+                past.state.get(root).is_none_or(|pair| self.selection.registry.is_terminating(pair))
             }
             None => past.state.is_empty(),
         };
@@ -180,7 +184,7 @@ impl Search<'_> {
             || matches!(self.selection.subject, Subject::Objects { name: Some(_), .. });
         let reverts_edits = self.reverts_edits && !is_deleted && !is_single;
         let is_missing = |key: &Bytes| {
-            past.state.get(key).is_none_or(|pair| self.selection.registry.is_marked(pair))
+            past.state.get(key).is_none_or(|pair| self.selection.registry.is_terminating(pair))
         };
         let hint = format!("--at={newest} selects the snapshot's newest revision");
         match (Self { reverts_edits, ..*self }).before_last().await {
@@ -190,7 +194,7 @@ impl Search<'_> {
             Ok(before) if before.edited.is_empty() && !before.state.keys().any(is_missing) => {
                 Ok(past)
             }
-            Ok(Past { revision, cause, .. }) => bail!(
+            Ok(PastState { revision, cause, .. }) => bail!(
                 "the snapshot may be from after the accident, so nothing was written: {}. --at={revision} goes back to before that; {hint}",
                 cause.unwrap_or_default()
             ),
@@ -208,7 +212,7 @@ impl Search<'_> {
         Ok((incidents, coverage))
     }
 
-    async fn before_incident_id(&self, id: i64) -> anyhow::Result<Past> {
+    async fn before_incident_id(&self, id: i64) -> anyhow::Result<PastState> {
         let (incidents, coverage) = self.detect((id - MARGIN_REVISIONS).max(1)).await?;
         let oldest = coverage.oldest;
         ensure!(
@@ -250,7 +254,7 @@ impl Search<'_> {
     }
 
     /// Returns the last deletion of a single key, with only the key's previous value as the state.
-    pub async fn last_change_of_key(&self) -> anyhow::Result<Past> {
+    pub async fn last_change_of_key(&self) -> anyhow::Result<PastState> {
         let Self { reader, selection, .. } = *self;
         let mut revisions = MARGIN_REVISIONS;
         loop {
@@ -280,7 +284,7 @@ impl Search<'_> {
                 event.previous.iter().map(|pair| (pair.key.clone(), detached(pair))).collect();
             // One key alone gives no useful estimate.
             let when = When { time_ms: when.time_ms.filter(|_| !when.is_estimate), ..when };
-            return Ok(Past {
+            return Ok(PastState {
                 cause: Some(format!(
                     "{} was {verb} at {}",
                     printable(&event.pair.key),
@@ -288,20 +292,20 @@ impl Search<'_> {
                 )),
                 time_ms: when.time_ms,
                 warnings: coverage.gaps,
-                ..Past::new(selection.clone(), when.revision - 1, state)
+                ..PastState::new(selection.clone(), when.revision - 1, state)
             });
         }
     }
 
     /// Goes back to before the last deletion of one key or object, even if that was routine.
-    async fn before_last_change_of_key(&self) -> anyhow::Result<Past> {
+    async fn before_last_change_of_key(&self) -> anyhow::Result<PastState> {
         let selection = self.selection;
         let last_change = self.last_change_of_key().await?;
         if !last_change.state.is_empty() && !selection.has_objects() {
             return Ok(last_change);
         }
         match self.at(selection.clone(), RestorePoint::Revision(last_change.revision)).await {
-            Ok(past) => Ok(Past {
+            Ok(past) => Ok(PastState {
                 cause: last_change.cause,
                 time_ms: last_change.time_ms,
                 warnings: last_change.warnings,
@@ -316,7 +320,7 @@ impl Search<'_> {
     ///
     /// # Errors
     /// [`NoDeletion`] if there is no such incident. If there are several, it lists them and fails: the user must choose.
-    async fn before_last(&self) -> anyhow::Result<Past> {
+    async fn before_last(&self) -> anyhow::Result<PastState> {
         let Self { reader, selection, .. } = *self;
         if selection.is_single_key() {
             return self.before_last_change_of_key().await;
@@ -400,7 +404,7 @@ impl Search<'_> {
     }
 
     /// Reads the selected keys as they were just before an incident changed each of them.
-    async fn before(&self, incident: &Incident, coverage: Coverage) -> anyhow::Result<Past> {
+    async fn before(&self, incident: &Incident, coverage: Coverage) -> anyhow::Result<PastState> {
         let Self { reader, selection, .. } = *self;
         let registry = &selection.registry;
         let mut keys: BTreeSet<_> =
@@ -480,11 +484,11 @@ impl Search<'_> {
             past.warnings.push("the incident may still be in progress. Stop its client, and repeat the undo afterwards".into());
         }
         past.warnings.extend(coverage.gaps);
-        Ok(Past { cause: Some(cause), time_ms: incident.first.time_ms, ..past })
+        Ok(PastState { cause: Some(cause), time_ms: incident.first.time_ms, ..past })
     }
 
     /// Reads the values that an undo has overwritten: from its file, or from the revisions that it wrote.
-    async fn before_undo(&self, writes: &str) -> anyhow::Result<Past> {
+    async fn before_undo(&self, writes: &str) -> anyhow::Result<PastState> {
         let Self { reader, selection, .. } = *self;
         let revisions: Result<BTreeSet<i64>, _> = writes.split(',').map(str::parse).collect();
         let (revision, events) = match revisions {
@@ -520,7 +524,7 @@ impl Search<'_> {
             }
         };
         let keys = events.iter().map(|event| event.pair.key.clone()).collect();
-        let mut past = Past::new(selection.narrowed(keys), revision, State::new());
+        let mut past = PastState::new(selection.narrowed(keys), revision, State::new());
         for Event { is_deletion, pair, previous } in events {
             let written = (!is_deletion).then(|| selection.registry.fingerprint(&pair));
             if past.edited.insert(pair.key.clone(), written).is_none() {
@@ -531,7 +535,7 @@ impl Search<'_> {
     }
 
     /// Finds out whether controllers have deleted the data of the volumes that the undo would restore.
-    async fn trace_volumes(&self, past: &mut Past) -> anyhow::Result<()> {
+    async fn trace_volumes(&self, past: &mut PastState) -> anyhow::Result<()> {
         let (cluster, registry) = (self.reader.cluster, &self.selection.registry);
         // Any volume may have had the policy `Delete` since the restore point.
         let is_volume = |key: &&Bytes| registry.name(key).is_some_and(|name| name.is_volume());
@@ -541,7 +545,7 @@ impl Search<'_> {
         if past.is_foreign
             || present
                 .iter()
-                .all(|pair| pair.as_ref().is_some_and(|pair| !registry.is_marked(pair)))
+                .all(|pair| pair.as_ref().is_some_and(|pair| !registry.is_terminating(pair)))
         {
             past.has_volume_history = !past.is_foreign;
             return Ok(());
@@ -564,7 +568,7 @@ impl Search<'_> {
                     past.observed_deletions
                         .extend(object.uid().filter(|_| event.is_deletion).map(str::to_owned));
                     // A bound volume that is marked for deletion keeps its data until it is released.
-                    let is_gone = event.is_deletion && object.marked_ms().is_some();
+                    let is_gone = event.is_deletion && object.deletion_ms().is_some();
                     if registry.volume(&object).is_some_and(|volume| {
                         volume.deletes_data && (volume.is_released || is_gone)
                     }) {
@@ -580,7 +584,7 @@ impl Search<'_> {
 
     /// Finds out whether an API server has started since the restore point, if a wipe has deleted the Leases that would show it. They are
     /// missing until the API server has recreated `kube-system`.
-    async fn trace_api_servers(&self, past: &mut Past) -> anyhow::Result<()> {
+    async fn trace_api_servers(&self, past: &mut PastState) -> anyhow::Result<()> {
         let registry = &self.selection.registry;
         let known: HashSet<_> =
             past.api_servers.values().filter_map(|pair| registry.lease_holder(pair)).collect();

@@ -17,7 +17,7 @@ use metastore_proto::KeyValue;
 use self::reason::*;
 use crate::cluster::Cluster;
 use crate::kubernetes::{DEFINITIONS, NAMESPACES, Object, RANGES, Registry, SERVICES};
-use crate::past::Past;
+use crate::past::PastState;
 use crate::selection::{State, Subject};
 use crate::text::printable;
 
@@ -174,7 +174,7 @@ impl Write {
 
     /// Returns the write that turns `present` into `pair`. At least one of them must exist.
     pub fn new(
-        past: &Past,
+        past: &PastState,
         action: Action,
         present: Option<&KeyValue>,
         pair: Option<&KeyValue>,
@@ -201,7 +201,7 @@ impl Write {
     }
 }
 
-fn item(past: &Past, pair: &KeyValue) -> Item {
+fn item(past: &PastState, pair: &KeyValue) -> Item {
     let selection = &past.selection;
     let Some(object) = selection.registry.object(pair) else {
         return Item { kind: String::new(), name: printable(&pair.key), is_protected: false };
@@ -234,7 +234,7 @@ struct Planner<'a> {
     cluster: &'a Cluster,
     registry: &'a Registry,
     options: &'a Options,
-    past: &'a Past,
+    past: &'a PastState,
     present: &'a State,
     /// The following fields cache reads of the cluster.
     outside: HashMap<Bytes, Option<KeyValue>>,
@@ -250,7 +250,7 @@ struct Planner<'a> {
 pub async fn plan(
     cluster: &Cluster,
     options: &Options,
-    past: &Past,
+    past: &PastState,
     present: &State,
 ) -> anyhow::Result<Plan> {
     let (outside, resources, by_name, inventory, evidence) = Default::default();
@@ -345,12 +345,12 @@ impl Planner<'_> {
                 "{what} did not exist at the restore point; choose another one with `incidents`, or check --kubernetes-prefix"
             );
         };
-        if past.marked_ms().is_some() {
+        if past.deletion_ms().is_some() {
             bail!("{what} was being deleted at the restore point; choose an earlier one");
         }
         let present = self.present.get(root).and_then(|pair| self.registry.object(pair));
         if present
-            .is_some_and(|present| present.marked_ms().is_some() && present.uid() != past.uid())
+            .is_some_and(|present| present.deletion_ms().is_some() && present.uid() != past.uid())
         {
             bail!("a newer {what} is being deleted; wait until it is gone");
         }
@@ -426,15 +426,15 @@ impl Planner<'_> {
             return Ok(None);
         }
         let [old, new] = [then, now].map(|pair| registry.object(pair?));
-        let is_marked = |object: &Option<Object>| {
-            object.as_ref().is_some_and(|object| object.marked_ms().is_some())
+        let is_terminating = |object: &Option<Object>| {
+            object.as_ref().is_some_and(|object| object.deletion_ms().is_some())
         };
         let uids = old.as_ref().and_then(Object::uid).zip(new.as_ref().and_then(Object::uid));
         let action = match (then, now) {
             (None, _) => Action::Delete,
             (_, None) => Action::Create,
             _ if uids.is_some_and(|(old, new)| old != new) => Action::Replace,
-            _ if is_marked(&new) && !is_marked(&old) => Action::Create,
+            _ if is_terminating(&new) && !is_terminating(&old) => Action::Create,
             _ => Action::Change,
         };
         let reject = |reason| Ok(Some(Err(reason)));
@@ -456,12 +456,10 @@ impl Planner<'_> {
         if now.is_some() && object.is_some_and(|object| object.name.resource == RANGES) {
             return Ok(None);
         }
-        if is_marked(&old) {
-            return Ok((!is_marked(&new)).then_some(Err(if now.is_some() && past.is_revert() {
-                WOULD_MARK
-            } else {
-                WAS_MARKED
-            })));
+        if is_terminating(&old) {
+            return Ok((!is_terminating(&new)).then_some(Err(
+                if now.is_some() && past.is_revert() { WOULD_TERMINATE } else { WAS_TERMINATING },
+            )));
         }
         // Releasing a volume changes only its status, which the comparisons below ignore.
         let [old_volume, new_volume] = [&old, &new].map(|object| registry.volume(object.as_ref()?));
@@ -488,7 +486,7 @@ impl Planner<'_> {
                 if is_same_content
                     // A volume stays bound to the UID of the old claim.
                     && !is_storage
-                    && !is_marked(&new)
+                    && !is_terminating(&new)
                     && (is_default || !options.exact && !past.is_revert()) =>
             {
                 return reject(RECREATED);
@@ -568,7 +566,7 @@ impl Planner<'_> {
             match pair.as_ref().and_then(|pair| registry.object(pair)) {
                 None => warn("its volume is not restored, so the claim has no data"),
                 Some(volume)
-                    if volume.marked_ms().is_some()
+                    if volume.deletion_ms().is_some()
                         || registry
                             .volume(&volume)
                             .is_some_and(|volume| volume.deletes_data && volume.is_released) =>

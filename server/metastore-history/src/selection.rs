@@ -201,7 +201,10 @@ impl Selection {
 
     /// Whether an event deletes a key, or marks an object for deletion for the first time.
     pub fn begins_deletion(&self, event: &Event) -> bool {
-        (event.is_deletion || self.registry.is_marked(&event.pair))
-            && !event.previous.as_ref().is_some_and(|previous| self.registry.is_marked(previous))
+        (event.is_deletion || self.registry.is_terminating(&event.pair))
+            && !event
+                .previous
+                .as_ref()
+                .is_some_and(|previous| self.registry.is_terminating(previous))
     }
 }

@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::cluster::{Cluster, RpcError, is_etcd_error, is_unchanged};
 use crate::format::{Changes, Event, History, Position};
 use crate::kubernetes::{NAMESPACES, SERVICES};
-use crate::past::{NoDeletion, Past, Search};
+use crate::past::{NoDeletion, PastState, Search};
 use crate::plan::reason::{
     DIFFERS, FILTERED_OUT, MAYBE_RECLAIMED, RECLAIMED, RECREATED, REPLACED, Reason, TRANSIENT,
 };
@@ -127,7 +127,7 @@ type Failures = BTreeMap<String, Vec<Item>>;
 /// A running undo.
 pub struct Undo<'a> {
     cluster: &'a Cluster,
-    past: &'a Past,
+    past: &'a PastState,
     flags: &'a Flags,
     /// The age keys for the saved file.
     key: Option<&'a str>,
@@ -214,7 +214,7 @@ pub async fn run(
 impl<'a> Undo<'a> {
     fn new(
         cluster: &'a Cluster,
-        past: &'a Past,
+        past: &'a PastState,
         flags: &'a Flags,
         key: Option<&'a str>,
         print: fn(&str),
@@ -244,14 +244,14 @@ impl<'a> Undo<'a> {
         let progress = ProgressLines::of("Planning");
         let (mut plan, present) = self.plan(&flags.options).await?;
         drop(progress);
-        let marked = self.marked_containers(&plan, &present);
+        let terminating = self.terminating_containers(&plan, &present);
         let mut newer = Vec::new();
         for write in &plan.writes {
             if self.is_written_since_dry_run(write).await {
                 newer.push(write.item.clone());
             }
         }
-        self.show(&plan, !marked.is_empty());
+        self.show(&plan, !terminating.is_empty());
         self.report.planned_at = header.revision;
         // The other writes may be safe only together with these.
         if !newer.is_empty() && plan.writes.iter().any(|write| !write.item.kind.is_empty()) {
@@ -279,19 +279,19 @@ impl<'a> Undo<'a> {
             if !["yes", "y"].contains(&reply.trim().to_lowercase().as_str()) {
                 bail!("nothing was written; type yes, or use --yes");
             }
-            self.revalidate(&mut plan, &marked).await?;
+            self.revalidate(&mut plan, &terminating).await?;
         }
-        let written = self.execute(plan, &marked).await;
+        let written = self.execute(plan, &terminating).await;
         // Printed before the slow recheck, which the user may interrupt.
         self.print_revert_command();
         let mut created = written?;
         created.retain(|write| write.action == Action::Create);
         // A controller may be about to release the volume of a claim that was missing.
         let is_at_risk = |write: &Write| write.may_have_owner || self.is_claim(write);
-        let needs_recheck = !marked.is_empty() || created.iter().any(is_at_risk);
+        let needs_recheck = !terminating.is_empty() || created.iter().any(is_at_risk);
         if needs_recheck && !flags.recheck_after.is_zero() {
             let revisions = self.report.revisions.len();
-            self.repair(created, &marked).await?;
+            self.repair(created, &terminating).await?;
             if flags.command_name.is_some() && self.report.revisions.len() > revisions {
                 self.print_revert_command();
             }
@@ -321,14 +321,14 @@ impl<'a> Undo<'a> {
     }
 
     /// Returns the Namespaces and CRDs whose deletion is in progress, and which the plan cancels.
-    fn marked_containers(&self, plan: &Plan, present: &State) -> BTreeSet<Bytes> {
+    fn terminating_containers(&self, plan: &Plan, present: &State) -> BTreeSet<Bytes> {
         let registry = &self.past.selection.registry;
-        let is_marked = |write: &&Write| {
+        let is_terminating = |write: &&Write| {
             write.action == Action::Create
                 && present.contains_key(&write.key)
                 && registry.name(&write.key).is_some_and(|name| name.is_container())
         };
-        plan.writes.iter().filter(is_marked).map(|write| write.key.clone()).collect()
+        plan.writes.iter().filter(is_terminating).map(|write| write.key.clone()).collect()
     }
 
     /// Plans again, because the user may have confirmed much later, and the condition of a write covers only its own key. Keeps
@@ -336,7 +336,7 @@ impl<'a> Undo<'a> {
     async fn revalidate(
         &mut self,
         plan: &mut Plan,
-        marked: &BTreeSet<Bytes>,
+        terminating: &BTreeSet<Bytes>,
     ) -> anyhow::Result<()> {
         let (new, present) = self.plan(&self.flags.options).await?;
         let registry = &self.past.selection.registry;
@@ -349,12 +349,12 @@ impl<'a> Undo<'a> {
         let (mut failed, mut has_objects) = (Failures::new(), false);
         for write in std::mem::take(&mut plan.writes) {
             // A volume that finishes its deletion takes its data with it.
-            let is_terminating = write.action == Action::Create
+            let is_in_deletion = write.action == Action::Create
                 && write.present.is_some()
                 && !self.is_volume(&write)
-                || marked.contains(&write.key);
+                || terminating.contains(&write.key);
             let is_written = content(present.get(&write.key)) != content(write.present.as_ref())
-                && !is_terminating;
+                && !is_in_deletion;
             match new.remove(&write.key).filter(|new| !is_written && new.action == write.action) {
                 Some(new) => plan.writes.push(new),
                 None => {
@@ -367,7 +367,8 @@ impl<'a> Undo<'a> {
         self.report_failures(failed);
         self.report_new_losses(skipped);
         // The checks hold only for a whole plan.
-        let has_grown = marked.is_empty() && new.values().any(|write| !write.item.kind.is_empty());
+        let has_grown =
+            terminating.is_empty() && new.values().any(|write| !write.item.kind.is_empty());
         anyhow::ensure!(
             !has_objects && !has_grown,
             "the cluster has changed since the plan, so nothing was written; repeat the undo to see a new plan"
@@ -549,12 +550,12 @@ impl<'a> Undo<'a> {
         }
     }
 
-    /// Executes the writes of a plan, and returns those that are done. `marked` has the Namespaces and CRDs that are still being
+    /// Executes the writes of a plan, and returns those that are done. `terminating` has the Namespaces and CRDs that are still being
     /// deleted.
     async fn execute(
         &mut self,
         plan: Plan,
-        marked: &BTreeSet<Bytes>,
+        terminating: &BTreeSet<Bytes>,
     ) -> anyhow::Result<Vec<Write>> {
         let started = Instant::now();
         let (mut writes, mut done) = (plan.writes, Vec::<Write>::new());
@@ -562,11 +563,11 @@ impl<'a> Undo<'a> {
         let confirmed: HashMap<_, _> =
             writes.iter().map(|write| (write.key.clone(), write.clone())).collect();
         for attempt in 1.. {
-            if !marked.is_empty() {
-                self.wait_for_deletion_passes(marked).await?;
+            if !terminating.is_empty() {
+                self.wait_for_deletion_passes(terminating).await?;
                 // They are restored with the other objects.
                 let present = self.cluster.present(&self.past.selection).await?;
-                let stalled = self.stalled_replica_sets(&present, marked);
+                let stalled = self.stalled_replica_sets(&present, terminating);
                 self.save(&stalled)?;
                 for batch in stalled.chunks(GROUP_KEYS) {
                     self.send(batch).await?;
@@ -603,7 +604,7 @@ impl<'a> Undo<'a> {
                 writes.iter().any(|write| write.key == key)
                     && !done.iter().any(|write| write.key == key)
             };
-            if !marked.iter().any(is_pending) || attempt == MAX_ATTEMPTS {
+            if !terminating.iter().any(is_pending) || attempt == MAX_ATTEMPTS {
                 self.report_failures(failed);
                 self.report_new_losses(late);
                 break;
@@ -621,13 +622,13 @@ impl<'a> Undo<'a> {
 
     /// Waits until the controller of each marked container has finished one pass over its objects. A pass cannot be interrupted,
     /// and ends with an update of the container. Meanwhile the mark keeps other controllers from recreating the deleted objects.
-    async fn wait_for_deletion_passes(&self, marked: &BTreeSet<Bytes>) -> anyhow::Result<()> {
+    async fn wait_for_deletion_passes(&self, terminating: &BTreeSet<Bytes>) -> anyhow::Result<()> {
         let (cluster, past, selection) = (self.cluster, self.past, &self.past.selection);
         let _progress = ProgressLines::of("Waiting for the controller to pause");
         let range = prefixed(selection.registry.0.as_bytes());
         let newest = cluster.header(&range).await?.revision;
         let mut first = newest;
-        for key in marked {
+        for key in terminating {
             first = first
                 .min(cluster.get(key.clone(), 0).await?.map_or(newest, |pair| pair.mod_revision));
         }
@@ -643,7 +644,7 @@ impl<'a> Undo<'a> {
                 if is_persistent && past.state.contains_key(key) && selection.begins_deletion(event)
                 {
                     let containers =
-                        selection.registry.containers(key).filter(|key| marked.contains(key));
+                        selection.registry.containers(key).filter(|key| terminating.contains(key));
                     pass_deadlines.extend(
                         containers.map(|key| (key, deadline.min(Instant::now() + QUIET_PERIOD))),
                     );
@@ -664,7 +665,7 @@ impl<'a> Undo<'a> {
     /// Returns the deletions of the ReplicaSets in marked namespaces that have fewer Pods than in the past. If the API server has
     /// refused a new Pod because the namespace was being deleted, the controller keeps waiting for that Pod until the ReplicaSet is
     /// deleted.
-    fn stalled_replica_sets(&self, present: &State, marked: &BTreeSet<Bytes>) -> Vec<Write> {
+    fn stalled_replica_sets(&self, present: &State, terminating: &BTreeSet<Bytes>) -> Vec<Write> {
         let (past, registry) = (&self.past.state, &self.past.selection.registry);
         let Options { only, without, selector, .. } = &self.flags.options;
         // By the UID of the owner.
@@ -672,7 +673,7 @@ impl<'a> Undo<'a> {
         for (state, step) in [(past, 1), (present, -1)] {
             let objects = state.values().filter_map(|pair| registry.object(pair));
             for pod in
-                objects.filter(|pod| pod.name.resource == "pods" && pod.marked_ms().is_none())
+                objects.filter(|pod| pod.name.resource == "pods" && pod.deletion_ms().is_none())
             {
                 for owner in pod.owners() {
                     *lost_pods.entry(owner.uid.clone()).or_default() += step;
@@ -682,9 +683,9 @@ impl<'a> Undo<'a> {
         let stalled = present.values().filter_map(|now| {
             let set = registry.object(now)?;
             let is_stalled = set.name.resource == "replicasets"
-                && registry.containers(&now.key).any(|key| marked.contains(&key))
+                && registry.containers(&now.key).any(|key| terminating.contains(&key))
                 && *lost_pods.get(set.uid()?)? > 0
-                && !registry.is_marked(past.get(&now.key)?)
+                && !registry.is_terminating(past.get(&now.key)?)
                 && !set.may_have_finalizers()
                 && only.is_empty()
                 && selector.is_empty()
@@ -699,9 +700,9 @@ impl<'a> Undo<'a> {
     async fn restart_replica_sets(
         &mut self,
         present: &State,
-        marked: &BTreeSet<Bytes>,
+        terminating: &BTreeSet<Bytes>,
     ) -> anyhow::Result<()> {
-        for deletion in self.stalled_replica_sets(present, marked) {
+        for deletion in self.stalled_replica_sets(present, terminating) {
             let creation = Write::new(self.past, Action::Create, None, deletion.present.as_ref());
             self.save(&[deletion.clone(), creation.clone()])?;
             if self.send(&[deletion]).await? == [true] {
@@ -721,12 +722,13 @@ impl<'a> Undo<'a> {
     async fn repair(
         &mut self,
         mut done: Vec<Write>,
-        marked: &BTreeSet<Bytes>,
+        terminating: &BTreeSet<Bytes>,
     ) -> anyhow::Result<()> {
         let (pause, registry) = (self.flags.recheck_after, &self.past.selection.registry);
         let created: BTreeMap<_, _> = done.drain(..).map(|write| (write.key, write.item)).collect();
         let is_ours = |key: &Bytes| {
-            created.contains_key(key) || registry.containers(key).any(|key| marked.contains(&key))
+            created.contains_key(key)
+                || registry.containers(key).any(|key| terminating.contains(&key))
         };
         for repairs in 0..=MAX_REPAIRS {
             self.print_line(&format!(
@@ -736,7 +738,7 @@ impl<'a> Undo<'a> {
             let options = Options { exact: false, overwrite: false, ..self.flags.options.clone() };
             let (mut plan, present) = self.plan(&options).await?;
             let is_gone =
-                |key: &Bytes| present.get(key).is_none_or(|pair| registry.is_marked(pair));
+                |key: &Bytes| present.get(key).is_none_or(|pair| registry.is_terminating(pair));
             // A claim's volume is reclaimed at once, so the earlier checks no longer hold.
             let needs_manual_undo = |key: &Bytes| {
                 registry
@@ -764,7 +766,8 @@ impl<'a> Undo<'a> {
                     && is_ours(&write.key)
                     && !needs_manual_undo(&write.key)
             });
-            plan.writes.extend(marked.iter().filter_map(|key| self.lost_finalizer(&present, key)));
+            plan.writes
+                .extend(terminating.iter().filter_map(|key| self.lost_finalizer(&present, key)));
             let items: Vec<_> = plan.writes.iter().map(|write| write.item.clone()).collect();
             if !items.is_empty() && repairs < MAX_REPAIRS {
                 self.row("repair", &items, true, "");
@@ -772,7 +775,7 @@ impl<'a> Undo<'a> {
                 self.report_failures(failed);
                 continue;
             }
-            self.restart_replica_sets(&present, marked).await?;
+            self.restart_replica_sets(&present, terminating).await?;
             let recreated = [REPLACED, RECREATED]
                 .into_iter()
                 .filter_map(|reason| plan.skipped.remove(&reason))
@@ -965,7 +968,7 @@ impl<'a> Undo<'a> {
             {
                 let pair = self.cluster.get(key.clone(), 0).await?;
                 let object = pair.as_ref().and_then(|pair| registry.object(pair));
-                let is_safe = object.as_ref().is_none_or(|object| object.marked_ms().is_none())
+                let is_safe = object.as_ref().is_none_or(|object| object.deletion_ms().is_none())
                     && uid.is_none_or(|uid| {
                         object.is_some_and(|object| object.uid() == uid.as_deref())
                     });

@@ -34,7 +34,7 @@ fn push_character(text: &mut String, character: char) {
         '\t' => text.push_str("\\t"),
         '\u{b}' => text.push_str("\\v"),
         _ if character.is_ascii() => text.push_str(&format!("\\x{number:02x}")),
-        _ if is_printed(character) => text.push(character),
+        _ if is_printable(character) => text.push(character),
         '\u{80}'..='\u{ffff}' => text.push_str(&format!("\\u{number:04x}")),
         _ => text.push_str(&format!("\\U{number:08x}")),
     }
@@ -42,7 +42,7 @@ fn push_character(text: &mut String, character: char) {
 
 /// Returns whether a non-ASCII character is printable. Rust escapes the same ones as Go, plus combining marks at the
 /// start of a string.
-fn is_printed(character: char) -> bool {
+fn is_printable(character: char) -> bool {
     ['a', character].iter().collect::<String>().escape_debug().eq(['a', character])
 }
 
@@ -54,8 +54,8 @@ pub fn unquote(text: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     let mut rest = text.strip_prefix(b"\"")?;
     let mut bytes = Vec::new();
     loop {
-        let (first, behind) = rest.split_first()?;
-        rest = behind;
+        let (first, tail) = rest.split_first()?;
+        rest = tail;
         match first {
             b'"' => return Some((bytes, rest)),
             b'\\' => rest = unescape(rest, &mut bytes)?,
@@ -72,7 +72,7 @@ pub fn split_once(text: &[u8], is_end: impl Fn(&u8) -> bool) -> Option<(&[u8], &
 
 /// Parses the escape sequence after a backslash.
 fn unescape<'a>(rest: &'a [u8], bytes: &mut Vec<u8>) -> Option<&'a [u8]> {
-    let (kind, behind) = rest.split_first()?;
+    let (kind, tail) = rest.split_first()?;
     let simple = match kind {
         b'a' => 7,
         b'b' => 8,
@@ -83,24 +83,24 @@ fn unescape<'a>(rest: &'a [u8], bytes: &mut Vec<u8>) -> Option<&'a [u8]> {
         b'v' => 11,
         b'"' | b'\\' => *kind,
         b'x' | b'0'..=b'7' => {
-            let (byte, behind) = match kind {
-                b'x' => number(behind, 2, 16)?,
+            let (byte, tail) = match kind {
+                b'x' => number(tail, 2, 16)?,
                 _ => number(rest, 3, 8)?,
             };
             bytes.push(u8::try_from(byte).ok()?);
-            return Some(behind);
+            return Some(tail);
         }
         b'u' | b'U' => {
             let digits = if *kind == b'u' { 4 } else { 8 };
-            let (character, behind) = number(behind, digits, 16)?;
+            let (character, tail) = number(tail, digits, 16)?;
             let character = char::from_u32(character)?;
             bytes.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
-            return Some(behind);
+            return Some(tail);
         }
         _ => return None,
     };
     bytes.push(simple);
-    Some(behind)
+    Some(tail)
 }
 
 /// Parses a number with exactly `digits` digits.
@@ -129,12 +129,12 @@ pub fn split_arguments(line: &[u8]) -> Result<Vec<OsString>, Failure> {
                 Some((word.to_vec(), rest))
             }
         };
-        let Some((argument, behind)) = argument else {
+        let Some((argument, tail)) = argument else {
             let text = format!("bad quoting: {}", String::from_utf8_lossy(rest));
             return Err(Failure::new(ExitCode::InvalidInput, text));
         };
         arguments.push(OsString::from_vec(argument));
-        rest = behind.trim_ascii_start();
+        rest = tail.trim_ascii_start();
     }
     Ok(arguments)
 }

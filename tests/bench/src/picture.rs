@@ -10,7 +10,7 @@ const TOP: f64 = 42.0;
 /// The factor of the longest bar. The scale is logarithmic.
 const FACTOR_MAX: f64 = 1000.0;
 /// The space for the label after the longest bar.
-const FIGURE_WIDTH: f64 = 70.0;
+const LABEL_WIDTH: f64 = 70.0;
 
 /// Draws one bar per (label, factor).
 pub fn draw(rows: &[(&str, f64)]) -> String {
@@ -28,7 +28,7 @@ rect {{ fill: #2f6feb }}
     for (number, (text, factor)) in rows.iter().enumerate() {
         let top = TOP + ROW_HEIGHT * number as f64;
         let share = factor.clamp(1.0, FACTOR_MAX).ln() / FACTOR_MAX.ln();
-        let length = (share * (WIDTH - LEFT - FIGURE_WIDTH)).max(2.0);
+        let length = (share * (WIDTH - LEFT - LABEL_WIDTH)).max(2.0);
         let digits = usize::from(*factor < 10.0);
         let _ = writeln!(
             picture,

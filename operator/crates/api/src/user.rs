@@ -117,7 +117,7 @@ pub struct UserStatus {
     pub observed_generation: Option<i64>,
     /// The password that was last applied.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub password: Option<GivenPassword>,
+    pub password: Option<AppliedPassword>,
     /// The conditions Ready, Reconciling and Stalled.
     #[serde(default)]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
@@ -127,7 +127,7 @@ pub struct UserStatus {
 /// Identifies a password without revealing it.
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct GivenPassword {
+pub struct AppliedPassword {
     /// Resource version of the Secret it came from.
     pub secret_version: String,
     /// Cluster ID. A restored cluster has a new ID, and the passwords from the backup.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 use metastore_operator_api::conditions::{self, reasons};
 use metastore_operator_api::{
-    Access, ClusterSpec, GivenPassword, MetaStoreCluster, MetaStoreUser, UserStatus,
+    Access, AppliedPassword, ClusterSpec, MetaStoreCluster, MetaStoreUser, UserStatus,
 };
 
 use crate::classify::{Class, classify};
@@ -98,7 +98,7 @@ pub fn user_wait_reason(
 /// Returns a user's status. An error is a reason and a message; with `ReconcileFailed`, the user may still exist.
 pub fn user_status(
     user: &MetaStoreUser,
-    outcome: Result<&GivenPassword, (&str, String)>,
+    outcome: Result<&AppliedPassword, (&str, String)>,
     now: Timestamp,
 ) -> UserStatus {
     let old = user.status.clone().unwrap_or_default();

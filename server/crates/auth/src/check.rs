@@ -296,7 +296,7 @@ impl AuthState {
             Request::LeaseRevoke(revoke) if revoke.expired_in_term == 0 => {
                 self.check_lease_write(identity, leases, revoke.id)
             }
-            request if changes_users(request) => Ok(self.check_admin(identity)?),
+            request if changes_auth(request) => Ok(self.check_admin(identity)?),
             _ => Ok(()),
         }
     }
@@ -304,7 +304,7 @@ impl AuthState {
 
 /// Whether a command can change permissions. Only administrators may run it, and readers must never see permissions
 /// from one side of it with keys from the other.
-pub fn changes_users(request: &Request) -> bool {
+pub fn changes_auth(request: &Request) -> bool {
     matches!(
         request,
         Request::AuthEnable(_)

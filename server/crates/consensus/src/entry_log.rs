@@ -39,7 +39,7 @@ pub trait EntryLog: Send + Sync + 'static {
     }
     /// Makes callers write, sync and run completions on their own thread. That is cheaper than the writer thread if
     /// the caller has nothing else to do.
-    fn set_inline_writes(&self, _caller_writes: bool) {}
+    fn set_inline_writes(&self, _inline_writes: bool) {}
     /// Bytes queued for writing.
     fn queued_bytes(&self) -> usize {
         0

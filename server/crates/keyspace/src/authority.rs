@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use metastore_auth::changes_users;
+use metastore_auth::changes_auth;
 use metastore_proto::RequestError;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::response_op::Response;
@@ -292,7 +292,7 @@ fn changes_to_replay(request: Request) -> Vec<MirrorBatch> {
         Request::LeaseGrant(request) => batch.granted_leases.push(request),
         Request::LeaseRevoke(request) => batch.revoked_leases.push(request.id),
         Request::Compaction(request) => batch.compact_revision = request.revision,
-        request if changes_users(&request) => {
+        request if changes_auth(&request) => {
             let replay = |request| MirrorBatch {
                 auth_change: Some(Box::new(Command {
                     request: Some(request),

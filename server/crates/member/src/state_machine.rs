@@ -130,11 +130,11 @@ impl Entry {
         }
     }
 
-    fn changes_users(&self) -> bool {
+    fn changes_auth(&self) -> bool {
         let request = self.command().and_then(|command| command.request.as_ref());
         request.is_some_and(|request| match request {
             Request::MirrorBatch(batch) => batch.users.is_some() || batch.auth_change.is_some(),
-            request => metastore_auth::changes_users(request),
+            request => metastore_auth::changes_auth(request),
         })
     }
 }
@@ -144,7 +144,7 @@ impl Entry {
 /// An auth change gets its own batch. Readers check permissions and then read keys, and must not see one from before
 /// the change and the other from after it.
 fn batch_len(entries: &[Entry]) -> usize {
-    match entries.iter().position(Entry::changes_users) {
+    match entries.iter().position(Entry::changes_auth) {
         Some(0) => 1,
         Some(before) => before,
         None => entries.len(),

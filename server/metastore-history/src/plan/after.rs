@@ -102,7 +102,7 @@ impl Planner<'_> {
         for key in registry.containers(&write.key) {
             let is_namespace = registry.name(&key).is_some_and(|name| name.resource == NAMESPACES);
             let pair = self.after(&key, writes).await?;
-            let reason = match pair.as_ref().filter(|pair| !registry.is_marked(pair)) {
+            let reason = match pair.as_ref().filter(|pair| !registry.is_terminating(pair)) {
                 None => Some(if is_namespace { NO_NAMESPACE } else { NO_DEFINITION }),
                 Some(_) if is_namespace => None,
                 Some(definition) => self.check_version(object, definition, writes).await?,
@@ -226,7 +226,7 @@ impl Planner<'_> {
             Some(claim) if !claim.is_readable() => Some(UNCHECKED_STORAGE),
             Some(claim)
                 if claim.uid() == Some(&uid[..])
-                    && claim.marked_ms().is_none()
+                    && claim.deletion_ms().is_none()
                     && registry.volume_of(&claim).is_none_or(|named| named == write.key) =>
             {
                 // A claim that exists may be in a namespace that is being deleted.
@@ -235,7 +235,7 @@ impl Planner<'_> {
                     survives &= self
                         .after(&container, writes)
                         .await?
-                        .is_some_and(|pair| !registry.is_marked(&pair));
+                        .is_some_and(|pair| !registry.is_terminating(&pair));
                 }
                 (!survives).then_some(NO_CLAIM)
             }

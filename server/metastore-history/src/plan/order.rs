@@ -42,7 +42,7 @@ impl Planner<'_> {
                 && let Some(pair) = self.after(&key, writes).await?
                 && let Some(object) = registry.object(&pair)
                 && match object.uid() {
-                    Some(uid) => uid == owner.uid && object.marked_ms().is_none(),
+                    Some(uid) => uid == owner.uid && object.deletion_ms().is_none(),
                     // The object must be older than the restore point, or it has another UID.
                     None => {
                         object.matches_resource(&owner.kind)

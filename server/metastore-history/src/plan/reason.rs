@@ -19,7 +19,7 @@ pub const fn loss(text: &'static str) -> Reason {
 pub const TRANSIENT: Reason = harmless("they only describe running workloads, and are stale");
 pub const FILTERED_OUT: Reason = harmless("--only, --without or --selector excludes them");
 pub const LEASE_EXPIRED: Reason = harmless("their leases have expired");
-pub const WAS_MARKED: Reason = harmless("they were being deleted at the restore point");
+pub const WAS_TERMINATING: Reason = harmless("they were being deleted at the restore point");
 pub const DIFFERS: Reason = harmless("they have changed since; --overwrite reverts them");
 pub const RECREATED: Reason = harmless("they were recreated with the same content");
 pub const OWNED_BY_POD: Reason = harmless("they belong to Pods that are gone");
@@ -32,7 +32,7 @@ pub const REWRITTEN: Reason =
     loss("they were recreated with other values; --overwrite reverts them");
 pub const CHANGED_AGAIN: Reason =
     loss("they have changed again since; --overwrite discards those changes, too");
-pub const WOULD_MARK: Reason =
+pub const WOULD_TERMINATE: Reason =
     loss("they were being deleted, and an undo starts no deletion; use kubectl delete");
 
 pub const NO_OWNER: Reason =

@@ -67,7 +67,7 @@ impl KeyValueProxy {
         let read = self.cache.begin(key);
         let response = self.keys.range(headers, request, message).await?;
         read.complete(&response);
-        self.count_keys();
+        self.update_cache_gauge();
         Ok(response)
     }
 
@@ -181,26 +181,26 @@ impl KeyValueProxy {
         forward: impl Future<Output = Result<Bytes, Status>>,
         changed: &[Interval],
     ) -> Result<Bytes, Status> {
-        let change = Change { cache: &self.cache, changed };
+        let change = PendingWrite { cache: &self.cache, changed };
         let response = forward.await;
         drop(change);
-        self.count_keys();
+        self.update_cache_gauge();
         response
     }
 
-    fn count_keys(&self) {
+    fn update_cache_gauge(&self) {
         self.metrics.cache_keys.set(self.cache.size() as i64);
     }
 }
 
 /// A write in flight, which invalidates the cache when dropped. That includes failed and cancelled writes, since they
 /// may have been executed.
-struct Change<'a> {
+struct PendingWrite<'a> {
     cache: &'a Cache,
     changed: &'a [Interval],
 }
 
-impl Drop for Change<'_> {
+impl Drop for PendingWrite<'_> {
     fn drop(&mut self) {
         for interval in self.changed {
             self.cache.invalidate(interval);

@@ -7,10 +7,10 @@ use super::json::normalize;
 use super::*;
 
 fn handshake(path: &str) -> HttpRequest {
-    handshake_of_version(path, "13")
+    versioned_handshake(path, "13")
 }
 
-fn handshake_of_version(path: &str, version: &str) -> HttpRequest {
+fn versioned_handshake(path: &str, version: &str) -> HttpRequest {
     HttpRequest::new("GET", path)
         .header("Connection", "Upgrade")
         .header("Upgrade", "websocket")
@@ -74,7 +74,7 @@ async fn transcript(member: &Member) -> Vec<String> {
     transcript.push(stream.status.to_string());
     transcript.extend(receive(&mut stream).await);
     transcript.push(format!("closed: {}", receive(&mut stream).await.is_none()));
-    let rejected = handshake_of_version("/v3/watch", "12");
+    let rejected = versioned_handshake("/v3/watch", "12");
     transcript.push(format!("{:?}", rejected.send(&address).await.status));
     transcript.iter().map(|text| normalize(text, &address)).collect()
 }

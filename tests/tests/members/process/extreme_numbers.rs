@@ -66,9 +66,9 @@ async fn extreme_values_that_etcd_accepts_are_accepted() {
             for binary in [Binary::Etcd, subject()] {
                 let mut member = MemberBuilder::new(binary);
                 for option in OPTIONS {
-                    let is_etcds = option.group != Group::MetaStore;
+                    let is_etcd_flag = option.group != Group::MetaStore;
                     if let Some(value) = extreme.of(option)
-                        && (is_etcds || binary == Binary::MetaStore)
+                        && (is_etcd_flag || binary == Binary::MetaStore)
                     {
                         member = member.flag(format!("--{}={value}", option.name));
                     }

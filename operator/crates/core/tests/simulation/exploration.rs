@@ -32,7 +32,7 @@ enum Fault {
 impl Fault {
     /// Lists all candidate faults.
     fn all(world: &World) -> Vec<Self> {
-        let of_member = |name: &String| {
+        let member_faults = |name: &String| {
             [
                 Self::Down(name.clone(), SHORT_DOWN_STEPS),
                 Self::Down(name.clone(), LONG_DOWN_STEPS),
@@ -43,9 +43,9 @@ impl Fault {
                 Self::NodeBack(name.clone()),
             ]
         };
-        let members = world.sets.keys().flat_map(of_member);
-        let of_all = [Self::NewTemplate, Self::OperatorCrash(0), Self::OperatorCrash(1)];
-        members.chain(of_all).collect()
+        let members = world.sets.keys().flat_map(member_faults);
+        let cluster_faults = [Self::NewTemplate, Self::OperatorCrash(0), Self::OperatorCrash(1)];
+        members.chain(cluster_faults).collect()
     }
 
     /// Injects the fault. Returns false if it does not apply, or if no operator could recover from it.

@@ -103,17 +103,18 @@ impl Conditions {
     pub fn compares(&self, key: &Bytes, read_revision: Option<i64>) -> Vec<Compare> {
         let mut compares = Vec::new();
         match (&self.if_match, read_revision) {
-            (Some(_), Some(revision)) => compares.push(changed_at(key, revision, true)),
-            (Some(Tags::Any), None) => compares.push(changed_at(key, 0, false)),
+            (Some(_), Some(revision)) => compares.push(compare_mod(key, revision, true)),
+            (Some(Tags::Any), None) => compares.push(compare_mod(key, 0, false)),
             (Some(Tags::Revisions(revisions)), None) => {
-                compares.extend(revisions.iter().map(|revision| changed_at(key, *revision, true)));
+                compares.extend(revisions.iter().map(|revision| compare_mod(key, *revision, true)));
             }
             (None, _) => {}
         }
         match &self.if_none_match {
-            Some(Tags::Any) => compares.push(changed_at(key, 0, true)),
+            Some(Tags::Any) => compares.push(compare_mod(key, 0, true)),
             Some(Tags::Revisions(revisions)) => {
-                compares.extend(revisions.iter().map(|revision| changed_at(key, *revision, false)));
+                compares
+                    .extend(revisions.iter().map(|revision| compare_mod(key, *revision, false)));
             }
             None => {}
         }
@@ -122,7 +123,7 @@ impl Conditions {
 }
 
 /// Returns a comparison of the key's mod revision, which is 0 for a missing key.
-pub fn changed_at(key: &Bytes, revision: i64, equal: bool) -> Compare {
+pub fn compare_mod(key: &Bytes, revision: i64, equal: bool) -> Compare {
     let result =
         if equal { compare::CompareResult::Equal } else { compare::CompareResult::NotEqual };
     Compare {

@@ -20,7 +20,7 @@ use tonic::Status;
 use super::list::item;
 use super::problem::Problem;
 use super::query::Query;
-use super::{Exchange, Outcome, fields, set_revision};
+use super::{Exchange, Outcome, decode_pair, set_revision};
 
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 /// A comment line. It follows each event, because nginx holds back the end of a chunk that does not
@@ -160,7 +160,7 @@ impl<S: Callee> Exchange<S> {
 fn changes(response: &WatchResponse) -> Result<Bytes, Problem> {
     let mut pairs = Vec::with_capacity(response.events.len());
     for event in &response.events {
-        let pair = event.kv.as_ref().map(fields).transpose()?;
+        let pair = event.kv.as_ref().map(decode_pair).transpose()?;
         pairs.extend(pair.map(|pair| (event.r#type, pair)));
     }
     let mut text = Vec::new();

@@ -15,10 +15,10 @@ use metastore_proto::etcdserverpb::{
 use metastore_revision_model::key_text;
 use tonic::Code;
 
-use super::conditions::{Conditions, changed_at, entity_tag};
+use super::conditions::{Conditions, compare_mod, entity_tag};
 use super::problem::Problem;
 use super::query::Query;
-use super::{Exchange, Outcome, empty, fields, set_number, set_revision};
+use super::{Exchange, Outcome, decode_pair, empty, set_number, set_revision};
 
 /// Maximum duration of a long poll. Proxies close idle connections soon after this.
 const WAIT_SECONDS_MAX: i64 = 300;
@@ -111,7 +111,7 @@ impl<S: Callee> Exchange<S> {
     async fn read(&self, request: &RangeRequest) -> Result<KeyState, Problem> {
         let response = self.range(request).await?;
         Ok(KeyState {
-            pair: response.kvs.first().map(fields).transpose()?,
+            pair: response.kvs.first().map(decode_pair).transpose()?,
             store_revision: response.header.map_or(0, |header| header.revision),
         })
     }
@@ -263,7 +263,7 @@ impl<S: Callee> Exchange<S> {
             prev_revision = Some(current_revision);
         }
         let compare = conditions.compares(key, prev_revision);
-        let is_new = compare.contains(&changed_at(key, 0, true));
+        let is_new = compare.contains(&compare_mod(key, 0, true));
         let request = TxnRequest {
             compare,
             success: vec![change],
@@ -275,7 +275,7 @@ impl<S: Callee> Exchange<S> {
         }
         let current = match response.responses.first().map(|op| &op.response) {
             Some(Some(response_op::Response::ResponseRange(range))) => {
-                range.kvs.first().map(fields).transpose()?
+                range.kvs.first().map(decode_pair).transpose()?
             }
             _ => None,
         };

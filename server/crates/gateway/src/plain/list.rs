@@ -13,7 +13,7 @@ use serde_json::{Map, Value, json};
 
 use super::problem::Problem;
 use super::query::Query;
-use super::{Exchange, Outcome, fields, set_revision};
+use super::{Exchange, Outcome, decode_pair, set_revision};
 
 const PAGE_ITEMS_DEFAULT: i64 = 100;
 /// The maximum page size.
@@ -62,7 +62,8 @@ impl<S: Callee> Exchange<S> {
         let store_revision = response.header.map_or(0, |header| header.revision);
         // All pages are read at the revision of the first one.
         let revision = if request.revision > 0 { request.revision } else { store_revision };
-        let pairs: Vec<KeyValue> = response.kvs.iter().map(fields).collect::<Result<_, _>>()?;
+        let pairs: Vec<KeyValue> =
+            response.kvs.iter().map(decode_pair).collect::<Result<_, _>>()?;
         let returned = i64::try_from(pairs.len()).unwrap_or(i64::MAX);
         let mut page = Map::new();
         page.insert("revision".into(), revision.into());

@@ -192,7 +192,7 @@ impl<S: Callee> Exchange<S> {
     }
 }
 
-fn fields(pair: &metastore_proto::EncodedKeyValue) -> Result<KeyValue, Problem> {
+fn decode_pair(pair: &metastore_proto::EncodedKeyValue) -> Result<KeyValue, Problem> {
     pair.decode().map_err(|error| Problem::internal(&error.to_string()))
 }
 

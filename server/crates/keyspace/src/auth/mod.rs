@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use metastore_auth::password::BcryptCost;
-use metastore_auth::{AuthState, Change, Identity, LeaseKeys, TokenChange, changes_users};
+use metastore_auth::{AuthState, Change, Identity, LeaseKeys, TokenChange, changes_auth};
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::internal::command::Request;
 use metastore_proto::internal::{Command, UserTable};
@@ -276,7 +276,7 @@ impl AuthBatch {
         let applied = match request {
             // Read-only, so avoid cloning the state.
             Request::Authenticate(request) => self.state.authenticate(request),
-            request if changes_users(request) => Arc::make_mut(&mut self.state).apply(request)?,
+            request if changes_auth(request) => Arc::make_mut(&mut self.state).apply(request)?,
             _ => return None,
         };
         let Change { rows, tokens } = match applied {
