@@ -24,9 +24,9 @@ func keyValue(ctx context.Context, c *check) {
 	c.equal("version", got.Kvs[0].Version, 2)
 	c.equal("create revision", got.Kvs[0].CreateRevision, first)
 	got, err = c.client.Get(ctx, key, clientv3.WithRev(first))
-	c.ok("get of the past", err)
+	c.ok("historical get", err)
 	c.equal("past value", string(got.Kvs[0].Value), "1")
-	c.equal("header of a read of the past", got.Header.Revision, first+1)
+	c.equal("header of a historical get", got.Header.Revision, first+1)
 
 	for i := range 25 {
 		_, err = c.client.Put(ctx, fmt.Sprintf("%slist/%02d", c.prefix, i), fmt.Sprint(25-i))

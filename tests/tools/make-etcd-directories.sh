@@ -24,7 +24,6 @@ trap 'kill_all; rm -rf "$work"' EXIT
 
 say() { echo "make-etcd-directories.sh: $*" >&2; }
 
-# ---------------------------------------------------------------------------------------------
 # Binaries
 
 # module DIR LINE...: makes a Go module with these lines in its go.mod.
@@ -53,7 +52,6 @@ build_binaries() {
   done
 }
 
-# ---------------------------------------------------------------------------------------------
 # Members. Number N has the client port base+2N and the peer port base+2N+1.
 
 client() { echo "http://127.0.0.1:$((base + 2 * $1))"; }
@@ -109,7 +107,6 @@ cluster() {
 
 id_of() { ctl member list | awk -F', ' -v url="$(peer "$1")" '$4 == url { print $1 }'; }
 
-# ---------------------------------------------------------------------------------------------
 # Client requests
 
 fill() {
@@ -143,7 +140,6 @@ join() {
   healthy "$2"
 }
 
-# ---------------------------------------------------------------------------------------------
 # States. Each leaves killed members in $data, and their numbers in `numbers`.
 
 # Three members that were killed as soon as they were ready. Their databases are still empty.
@@ -235,7 +231,6 @@ upgraded() {
 
 has_version() { curl --silent "$(client 0)/version" | grep -q "\"etcdcluster\":\"$1"; }
 
-# ---------------------------------------------------------------------------------------------
 
 # record_responses MINOR: restarts the members on a copy of their directories, and records their responses.
 record_responses() {

@@ -1,6 +1,6 @@
 //! metastorectl: the command-line client of MetaStore and etcd.
 //!
-//! It has the commands, flags and output formats of etcdctl 3.7, so that scripts need only the new name. It uses
+//! It has the commands, flags and output formats of etcdctl 3.7, so scripts only have to change the binary's name. It uses
 //! only the server's public API.
 //!
 //! ```text

@@ -67,7 +67,6 @@ pub(crate) async fn administrator(shared: Arc<Shared>, plan: Plan, seed: u64) {
     };
     while !shared.changes.stop.load(Ordering::Relaxed) {
         let delay = administrator.random.random_range(1..=DELAY_MAX);
-        // Virtual time between two changes.
         tokio::time::sleep(Duration::from_millis(delay)).await;
         if plan.has_faults && plan.changes_members {
             administrator.random_change().await;

@@ -104,7 +104,6 @@ impl Shared {
     /// Waits while the workload is paused.
     pub(crate) async fn wait_until_resumed(&self) {
         while self.pause.load(Ordering::Relaxed) {
-            // Poll in virtual time.
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     }
@@ -214,7 +213,6 @@ pub(crate) async fn client(shared: Arc<Shared>, id: u32, seed: u64) {
         client.shared.wait_until_resumed().await;
         client.operate().await;
         let pause = client.random.random_range(1..=DELAY_MAX);
-        // Virtual time between two operations.
         tokio::time::sleep(Duration::from_millis(pause)).await;
     }
 }

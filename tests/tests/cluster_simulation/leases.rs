@@ -89,7 +89,6 @@ pub(crate) async fn lease_client(shared: Arc<Shared>, number: u32, seed: u64) {
         if grant(&shared, &mut random, id).await {
             for _ in 0..random.random_range(0..=RENEWALS_MAX) {
                 let delay = random.random_range(1..=RENEW_DELAY_MAX);
-                // Virtual time between two renewals.
                 tokio::time::sleep(Duration::from_millis(delay)).await;
                 if shared.stop.load(Ordering::Relaxed) || !renew(&shared, &mut random, id).await {
                     break;
@@ -97,7 +96,6 @@ pub(crate) async fn lease_client(shared: Arc<Shared>, number: u32, seed: u64) {
                 check_ttl(&shared, &mut random, id).await;
             }
         }
-        // Virtual time between two leases.
         tokio::time::sleep(LEASE_DELAY).await;
     }
 }

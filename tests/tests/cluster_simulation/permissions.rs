@@ -95,7 +95,6 @@ impl Permissions {
 
     /// Sends a change as root. Returns the store's revision at the change, or `None` without a response.
     async fn change(&self, request: Request) -> Option<Result<i64, RequestError>> {
-        // Virtual time between two changes.
         tokio::time::sleep(RETRY_DELAY).await;
         let endpoint = self.shared.random_endpoint(&mut self.random.lock());
         let response = invoke(&endpoint, move |member| {

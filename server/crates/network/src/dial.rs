@@ -15,7 +15,7 @@ use tower::ServiceExt;
 
 use crate::url::{decode_zone, split_host_port};
 
-/// RFC 8305's connection attempt delay. It is below the time for which a client waits for one endpoint.
+/// RFC 8305's connection attempt delay. It is shorter than a client's timeout per endpoint.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(200);
 
 /// Connects to a host name or IP address, from `local` if given. The caller applies the timeout.

@@ -102,11 +102,11 @@ impl Settings {
         OPTIONS.iter().filter_map(|option| Some((option, self.set.get(option.name)?)))
     }
 
-    /// The value of an option of the table.
+    /// The value of an option in `OPTIONS`.
     #[must_use]
     pub fn value(&self, name: &'static str) -> Value {
         self.set.get(name).cloned().unwrap_or_else(|| {
-            find(name).expect("the names in the code are those of the table").default_value()
+            find(name).expect("the option is defined in OPTIONS").default_value()
         })
     }
 

@@ -114,9 +114,9 @@ impl Config {
             "snapshot-count" | "snapshot-catchup-entries"
                 if self.settings.value(name) == Value::Unsigned(0) =>
             {
-                find(name).expect("an option of the table").default.to_owned()
+                find(name).expect("the option is in OPTIONS").default.to_owned()
             }
-            "v2-deprecation" => find(name).expect("an option of the table").default.to_owned(),
+            "v2-deprecation" => find(name).expect("the option is in OPTIONS").default.to_owned(),
             "compaction-batch-limit" => self.compaction_batch_limit.to_string(),
             "compaction-sleep-interval" => go_duration(self.compaction_sleep_interval),
             "watch-progress-notify-interval" => go_duration(self.watch_progress_notify_interval),

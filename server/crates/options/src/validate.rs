@@ -193,7 +193,7 @@ fn resolve_initial_cluster(options: &mut Options, replaced_peer_host: bool) {
 }
 
 fn default_of(name: &str) -> &'static str {
-    find(name).expect("an option of the table").default
+    find(name).expect("the option is in OPTIONS").default
 }
 
 /// The address of the interface that holds the default route.

@@ -16,7 +16,7 @@
 //!   the log reflects a *prefix* of the requests, possibly ending partway through an append.
 //! * Votes and entries become durable in submission order.
 //! * Data corrupted after it was acknowledged is never returned. A later valid write distinguishes it from a torn
-//!   write. [`RaftLog::has_lost_tail`] reports damage to the last write, unless a power failure also lost `end`.
+//!   write. [`RaftLog::has_lost_tail`] reports damage to the last write, unless a power failure also lost the `end` file.
 //! * The first I/O error is permanent. A failed `fdatasync` is never retried, because the kernel may have dropped
 //!   the dirty pages.
 //!
