@@ -53,9 +53,9 @@ impl Clock {
             )
         });
         // The `deletionTimestamp` of a Pod is the end of its grace period.
-        let terminating = object.deletion_ms().filter(|_| object.name.resource != "pods");
+        let deleted_ms = object.deletion_ms().filter(|_| object.name.resource != "pods");
         let managed = object.managers().iter().map(|manager| Some(manager.time?.milliseconds()));
-        let times = [renewed, terminating, object.created_ms().filter(|_| event.pair.version == 1)];
+        let times = [renewed, deleted_ms, object.created_ms().filter(|_| event.pair.version == 1)];
         times
             .into_iter()
             .chain(managed)

@@ -439,7 +439,7 @@ impl Detector {
             // Helm also deletes old records in each upgrade.
             let release = self.releases.remove(&candidate.key);
             let release =
-                release.filter(|(terminating, _)| is_near(*terminating, when, 2 * ROUTINE_MS));
+                release.filter(|(uninstalled, _)| is_near(*uninstalled, when, 2 * ROUTINE_MS));
             let is_deployed = match object.filter(|object| object.is_readable()) {
                 Some(object) => object.json()["metadata"]["labels"]["status"] == "deployed",
                 None => version <= 2,

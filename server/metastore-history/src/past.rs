@@ -116,15 +116,15 @@ pub fn search_range(selection: &Selection) -> KeyRange {
 
 impl Search<'_> {
     /// Reads the keys at a restore point, or by default just before the incident that affected them.
-    pub async fn past(&self, restore_point: Option<RestorePoint>) -> anyhow::Result<PastState> {
+    pub async fn past(&self, point: Option<RestorePoint>) -> anyhow::Result<PastState> {
         let Self { reader, selection, .. } = *self;
-        let mut past = match (&selection.subject, restore_point, reader.source) {
+        let mut past = match (&selection.subject, point, reader.source) {
             (Subject::Incident(_) | Subject::Revert(_), Some(_), _) => {
                 bail!("{} has its own restore point; omit --at", selection.text)
             }
             (Subject::Revert(writes), ..) => self.before_undo(writes).await?,
             (Subject::Incident(id), ..) => self.before_incident_id(*id).await?,
-            (_, Some(restore_point), _) => self.at(selection.clone(), restore_point).await?,
+            (_, Some(point), _) => self.at(selection.clone(), point).await?,
             (_, None, Source::Snapshot(snapshot)) => self.in_snapshot(snapshot.revision).await?,
             _ => self.before_last().await?,
         };
@@ -139,11 +139,7 @@ impl Search<'_> {
     }
 
     /// Reads a selection, the volumes of its claims, and the Leases of the API servers.
-    async fn at(
-        &self,
-        selection: Selection,
-        restore_point: RestorePoint,
-    ) -> anyhow::Result<PastState> {
+    async fn at(&self, selection: Selection, point: RestorePoint) -> anyhow::Result<PastState> {
         let registry = &self.selection.registry;
         let leases = registry.key("leases", API_SERVER_LEASES);
         let mut wider = selection.clone();
@@ -151,7 +147,7 @@ impl Search<'_> {
             wider.prefixes =
                 vec![registry.key(VOLUMES, ""), registry.key(SNAPSHOT_VOLUMES, ""), leases.clone()];
         }
-        let view = self.reader.view(&wider, restore_point).await?;
+        let view = self.reader.view(&wider, point).await?;
         let mut past = PastState::new(selection, view.revision, view.state);
         let selected = past.state.values().filter(|pair| past.selection.contains(&pair.key));
         let volumes: Vec<_> =
@@ -161,7 +157,7 @@ impl Search<'_> {
         past.api_servers.retain(|key, _| key.starts_with(&leases));
         past.state.retain(|key, _| past.selection.contains(key));
         past.timeline = view.timeline;
-        if let RestorePoint::TimeMs(time_ms) = restore_point {
+        if let RestorePoint::TimeMs(time_ms) = point {
             past.time_ms = Some(time_ms);
             let text = "without an archive, the revision is estimated from timestamps in the store, and can be a few seconds late";
             past.warnings.extend(view.timeline.is_none().then(|| text.to_owned()));
@@ -288,7 +284,7 @@ impl Search<'_> {
                 cause: Some(format!(
                     "{} was {verb} at {}",
                     printable(&event.pair.key),
-                    restore_point(when)
+                    point(when)
                 )),
                 time_ms: when.time_ms,
                 warnings: coverage.gaps,
@@ -400,7 +396,7 @@ impl Search<'_> {
         let Self { selection, .. } = *self;
         let is_hit = incident.notable().any(|(key, _)| selection.contains(key));
         let what = incident.describe(&selection.registry, |key| !is_hit || selection.contains(key));
-        format!("incident/{} {what}, at {}", incident.id(), restore_point(incident.first))
+        format!("incident/{} {what}, at {}", incident.id(), point(incident.first))
     }
 
     /// Reads the selected keys as they were just before an incident changed each of them.
@@ -629,6 +625,6 @@ impl Search<'_> {
 }
 
 /// Returns "TIME, revision 8".
-fn restore_point(when: When) -> String {
+fn point(when: When) -> String {
     format!("{}revision {}", when.time().map(|time| time + ", ").unwrap_or_default(), when.revision)
 }

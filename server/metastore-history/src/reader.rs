@@ -254,14 +254,10 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads the selected keys at a restore point.
-    pub async fn view(
-        &self,
-        selection: &Selection,
-        restore_point: RestorePoint,
-    ) -> anyhow::Result<View> {
-        let revision = match (self.source, restore_point) {
+    pub async fn view(&self, selection: &Selection, point: RestorePoint) -> anyhow::Result<View> {
+        let revision = match (self.source, point) {
             (Source::Archive(timelines), _) => {
-                return self.in_archive(timelines, selection, restore_point).await;
+                return self.in_archive(timelines, selection, point).await;
             }
             (_, RestorePoint::TimeMs(time_ms)) => self.estimate_revision(time_ms).await?,
             (_, RestorePoint::Revision(revision)) => revision,
@@ -320,11 +316,11 @@ impl<'a> Reader<'a> {
         &self,
         timelines: &[Timeline],
         selection: &Selection,
-        restore_point: RestorePoint,
+        point: RestorePoint,
     ) -> anyhow::Result<View> {
         let (newest, end) = timelines.last().zip(self.end).context("there is no timeline")?;
         let end = end.position.revision;
-        if let RestorePoint::Revision(revision) = restore_point
+        if let RestorePoint::Revision(revision) = point
             && !self.is_foreign()
         {
             if let Some(state) = self.in_cluster(selection, revision).await? {
@@ -337,7 +333,7 @@ impl<'a> Reader<'a> {
                 "revision {revision} is neither in the newest timeline nor in the cluster; wait for the archiver's next upload, or choose an older timeline with --timeline"
             );
         }
-        let (timeline, revision) = locate(timelines, Some(restore_point)).await?;
+        let (timeline, revision) = locate(timelines, Some(point)).await?;
         let view = |state| View { revision, timeline: Some(timeline.number), state };
         if timeline.number == newest.number && self.continuity == Continuity::Continues {
             let forward_bytes = |file: &crate::bucket::SnapshotFile| {

@@ -421,11 +421,11 @@ impl Timeline {
 /// timelines can have the same revision; the newest one is used.
 pub async fn locate(
     timelines: &[Timeline],
-    restore_point: Option<RestorePoint>,
+    point: Option<RestorePoint>,
 ) -> anyhow::Result<(&Timeline, i64)> {
     let mut next: Option<&Timeline> = None;
     for timeline in timelines.iter().rev() {
-        let has_started = match restore_point {
+        let has_started = match point {
             None => true,
             Some(RestorePoint::Revision(revision)) => timeline.oldest_revision() <= revision,
             Some(RestorePoint::TimeMs(time_ms)) => timeline.start.time_ms <= time_ms,
@@ -437,7 +437,7 @@ pub async fn locate(
         let (end, damage) = timeline.end().await?;
         let last = end.position.revision;
         let newest_snapshot = timeline.snapshots.last().map_or(0, |snapshot| snapshot.revision);
-        match restore_point {
+        match point {
             None if damage.is_none() => return Ok((timeline, last.max(newest_snapshot))),
             Some(RestorePoint::Revision(revision))
                 if revision <= last || revision == newest_snapshot =>

@@ -231,10 +231,10 @@ impl Writer {
 
     /// Shuts down cleanly, syncing any remaining hints.
     pub fn finish(&mut self) {
-        if let Some(preallocator) = self.spare_thread.take() {
-            preallocator.stop.store(true, Ordering::Relaxed);
+        if let Some(spare) = self.spare_thread.take() {
+            spare.stop.store(true, Ordering::Relaxed);
             // Ignore errors: they recur when a spare is needed.
-            let _ = preallocator.thread.join();
+            let _ = spare.thread.join();
         }
         // The next open removes any leftovers.
         let _ = self.settle_removal(true);
@@ -628,10 +628,8 @@ impl Writer {
 
     /// Collects the spare if it is ready, blocking for it if `wait` is set.
     fn collect_spare(&mut self, wait: bool) {
-        if let Some(preallocator) =
-            self.spare_thread.take_if(|preallocator| wait || preallocator.thread.is_finished())
-        {
-            match preallocator.thread.join() {
+        if let Some(spare) = self.spare_thread.take_if(|spare| wait || spare.thread.is_finished()) {
+            match spare.thread.join() {
                 Ok(Ok(())) => self.spare_ready = true,
                 // If the error recurs when the segment is needed, it is fatal then.
                 Ok(Err(error)) => {

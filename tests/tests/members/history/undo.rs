@@ -112,9 +112,9 @@ async fn a_key_written_after_the_plan_is_not_overwritten() {
         assert_eq!(values, ["a/1=old", "a/2=new", "a/4=old"]);
 
         // Plans and writes in separate runs, as the operator does.
-        let restore_point = format!("--at={}", setup.put("b/1", "old").await);
+        let at_flag = format!("--at={}", setup.put("b/1", "old").await);
         setup.put("b/1", "wrong").await;
-        let undo = ["undo", "prefix=b/", "--exact", &restore_point];
+        let undo = ["undo", "prefix=b/", "--exact", &at_flag];
         let plan = setup.run(&[&undo[..], &["--dry-run", "-w", "json"]].concat());
         let plan: Value = serde_json::from_str(&plan).unwrap();
         setup.put("b/2", "new").await;
