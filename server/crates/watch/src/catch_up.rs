@@ -6,13 +6,13 @@ use std::sync::Arc;
 use metastore_store::EngineError;
 use parking_lot::{Mutex, MutexGuard};
 
+use crate::catch_up_queue::WatcherKey;
 use crate::chunk::{Chunk, ChunkBuilder};
 use crate::core::{Core, EventEncoder, RESPONSE_REVISIONS_MAX, Watcher, WatcherState};
 use crate::event::{RevisionEvents, memory_bytes};
 use crate::history::{History, HistoryError};
 use crate::index::Index;
 use crate::selector::Selector;
-use crate::slab::SlabKey;
 
 /// Up to this many revisions from the ring are processed without releasing the lock, so that new changes cannot keep a
 /// watcher from syncing forever.
@@ -61,7 +61,7 @@ impl ChangeSource {
 }
 
 struct PlanReader {
-    watcher: SlabKey,
+    watcher: WatcherKey,
     ticket: u64,
     next: i64,
     group: usize,

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::slab::SlabKey;
+slotmap::new_key_type! { pub(crate) struct WatcherKey; }
 
 /// The maximum number of watchers that share one scan.
 const WATCHERS_PER_SCAN_MAX: usize = 4096;
@@ -10,7 +10,7 @@ const WATCHERS_PER_SCAN_MAX: usize = 4096;
 /// Unsynced watchers in FIFO order, and indexed by revision so that they can share scans.
 #[derive(Debug, Default)]
 pub(crate) struct CatchUpQueue {
-    order: BTreeMap<u64, SlabKey>,
+    order: BTreeMap<u64, WatcherKey>,
     by_next: BTreeSet<(i64, u64)>,
     next_ticket: u64,
     /// Whether the turn goes to the watcher that is furthest behind.
@@ -18,7 +18,7 @@ pub(crate) struct CatchUpQueue {
 }
 
 impl CatchUpQueue {
-    pub(crate) fn push(&mut self, watcher: SlabKey, next: i64) -> u64 {
+    pub(crate) fn push(&mut self, watcher: WatcherKey, next: i64) -> u64 {
         let ticket = self.next_ticket;
         self.next_ticket += 1;
         self.restore(watcher, next, ticket);
@@ -35,14 +35,14 @@ impl CatchUpQueue {
     }
 
     /// Requeues a watcher at its old position.
-    pub(crate) fn restore(&mut self, watcher: SlabKey, next: i64, ticket: u64) {
+    pub(crate) fn restore(&mut self, watcher: WatcherKey, next: i64, ticket: u64) {
         self.order.insert(ticket, watcher);
         self.by_next.insert((next, ticket));
     }
 
     /// The watcher at whose revision the next scan starts. Alternates between the longest-waiting one, which prevents
     /// starvation, and the one furthest behind, whose scan serves the most others.
-    pub(crate) fn first(&self) -> Option<SlabKey> {
+    pub(crate) fn first(&self) -> Option<WatcherKey> {
         if self.is_sweep {
             return self.by_next.first().map(|(_, ticket)| self.order[ticket]);
         }
@@ -54,7 +54,7 @@ impl CatchUpQueue {
     }
 
     /// Watchers whose next revision is in `from..to`, by revision.
-    pub(crate) fn watchers_between(&self, from: i64, to: i64) -> Vec<SlabKey> {
+    pub(crate) fn watchers_between(&self, from: i64, to: i64) -> Vec<WatcherKey> {
         self.by_next
             .range((from, 0)..(to, 0))
             .take(WATCHERS_PER_SCAN_MAX)

@@ -10,8 +10,9 @@ use bytes::Bytes;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::WatchCreateRequest;
 use metastore_store::EngineError;
+use slotmap::SlotMap;
 
-use crate::catch_up_queue::CatchUpQueue;
+use crate::catch_up_queue::{CatchUpQueue, WatcherKey};
 use crate::chunk::{ChunkBuilder, LargeChunks};
 use crate::event::{RevisionEvents, StoredEvent, encode};
 use crate::history::History;
@@ -21,8 +22,9 @@ use crate::options::HubOptions;
 use crate::output::WatchOutput;
 use crate::ring::Ring;
 use crate::selector::Selector;
-use crate::slab::{Slab, SlabKey};
 use crate::stream_queue::StreamQueue;
+
+slotmap::new_key_type! { pub(crate) struct GroupKey; }
 
 /// The watch id of rejections and stream-wide progress notifications; etcd's `InvalidWatchID`.
 pub const INVALID_WATCH_ID: i64 = -1;
@@ -66,7 +68,7 @@ pub(crate) enum WatcherState {
 pub(crate) struct Watcher {
     pub(crate) stream: StreamId,
     pub(crate) watch_id: i64,
-    pub(crate) group: SlabKey,
+    pub(crate) group: GroupKey,
     pub(crate) state: WatcherState,
     pub(crate) fragment: bool,
     progress_notify: bool,
@@ -80,7 +82,7 @@ pub(crate) struct Watcher {
 /// What delivery needs to know about a synced watcher.
 #[derive(Debug)]
 struct SyncedWatcher {
-    watcher: SlabKey,
+    watcher: WatcherKey,
     queue: Arc<StreamQueue>,
     watch_id: i64,
     /// Skip earlier changes: the watcher starts later, or already has them.
@@ -103,12 +105,12 @@ pub(crate) struct Group {
 #[derive(Debug)]
 struct StreamState {
     queue: Arc<StreamQueue>,
-    watchers: HashMap<i64, SlabKey>,
+    watchers: HashMap<i64, WatcherKey>,
     /// The ids of watchers canceled by compaction. As in etcd, such an id stays in use until the client cancels it.
     compacted: HashSet<i64>,
     next_watch_id: i64,
     /// Watchers waiting for the queue to drain. May contain stale keys.
-    paused: Vec<SlabKey>,
+    paused: Vec<WatcherKey>,
     progress_interval: Duration,
     is_batched: bool,
 }
@@ -122,11 +124,11 @@ pub(crate) struct Core {
     /// All changes up to this revision have been delivered to the synced watchers.
     pub(crate) processed: i64,
     pub(crate) ring: Ring,
-    pub(crate) watchers: Slab<Watcher>,
-    pub(crate) groups: Slab<Group>,
-    group_of: HashMap<Selector, SlabKey>,
+    pub(crate) watchers: SlotMap<WatcherKey, Watcher>,
+    pub(crate) groups: SlotMap<GroupKey, Group>,
+    group_of: HashMap<Selector, GroupKey>,
     /// Groups with synced members.
-    index: Index<SlabKey>,
+    index: Index<GroupKey>,
     streams: HashMap<StreamId, StreamState>,
     next_stream: StreamId,
     pub(crate) catch_up: CatchUpQueue,
@@ -142,7 +144,7 @@ pub(crate) struct Core {
     /// Connections to wake when the lock is released.
     pub(crate) wakers: Vec<Waker>,
     /// Groups with a non-empty builder. Only used within one dispatch.
-    touched: Vec<SlabKey>,
+    touched: Vec<GroupKey>,
 }
 
 impl Core {
@@ -156,8 +158,8 @@ impl Core {
             epoch: 0,
             inbox,
             processed,
-            watchers: Slab::new(),
-            groups: Slab::new(),
+            watchers: SlotMap::with_key(),
+            groups: SlotMap::with_key(),
             group_of: HashMap::new(),
             index: Index::new(),
             streams: HashMap::new(),
@@ -289,7 +291,7 @@ impl Core {
     }
 
     /// Syncs, queues or cancels a new watcher, depending on its start revision.
-    fn place(&mut self, watcher: SlabKey, start: i64, visible: i64) {
+    fn place(&mut self, watcher: WatcherKey, start: i64, visible: i64) {
         let compact_revision = self.history.compact_revision();
         if start == 0 {
             self.sync(watcher, visible + 1);
@@ -381,7 +383,7 @@ impl Core {
     fn send_periodic_progress(&mut self, stream_id: StreamId) {
         let stream = &self.streams[&stream_id];
         let is_client_reading = stream.queue.bytes() <= PROGRESS_BACKLOG_BYTES_MAX;
-        let mut keys: Vec<SlabKey> = stream.watchers.values().copied().collect();
+        let mut keys: Vec<WatcherKey> = stream.watchers.values().copied().collect();
         keys.sort_unstable();
         for key in keys {
             let watcher = &self.watchers[key];
@@ -508,7 +510,7 @@ impl Core {
 
     /// Unsyncs all watchers, because the changes from `processed` to `resume_at` are only in the history.
     fn unsync_all(&mut self, resume_at: i64) {
-        let behind: Vec<SlabKey> = self
+        let behind: Vec<WatcherKey> = self
             .watchers
             .iter()
             .filter(|(_, watcher)| matches!(watcher.state, WatcherState::Synced { .. }))
@@ -537,7 +539,7 @@ impl Core {
 
     // Watcher state transitions.
 
-    fn join_group(&mut self, selector: Selector) -> SlabKey {
+    fn join_group(&mut self, selector: Selector) -> GroupKey {
         let key = match self.group_of.get(&selector) {
             Some(key) => *key,
             None => {
@@ -555,7 +557,7 @@ impl Core {
         key
     }
 
-    fn leave_group(&mut self, key: SlabKey) {
+    fn leave_group(&mut self, key: GroupKey) {
         let group = &mut self.groups[key];
         group.watchers -= 1;
         if group.watchers == 0
@@ -573,7 +575,7 @@ impl Core {
     }
 
     /// Syncs a watcher: it receives changes from `min_revision` on live. It must have received all processed changes.
-    pub(crate) fn sync(&mut self, key: SlabKey, min_revision: i64) {
+    pub(crate) fn sync(&mut self, key: WatcherKey, min_revision: i64) {
         debug_assert!(min_revision > self.processed);
         let watcher = &mut self.watchers[key];
         let Some(stream) = self.streams.get(&watcher.stream) else {
@@ -596,7 +598,7 @@ impl Core {
     }
 
     /// Removes a synced watcher from live delivery and returns its minimum revision. The caller sets its next state.
-    fn unsync(&mut self, key: SlabKey) -> i64 {
+    fn unsync(&mut self, key: WatcherKey) -> i64 {
         let WatcherState::Synced { position } = self.watchers[key].state else {
             unreachable!("only synced watchers are taken out of delivery");
         };
@@ -615,13 +617,13 @@ impl Core {
         member.min_revision
     }
 
-    pub(crate) fn enqueue(&mut self, key: SlabKey, next: i64) {
+    pub(crate) fn enqueue(&mut self, key: WatcherKey, next: i64) {
         let ticket = self.catch_up.push(key, next);
         self.watchers[key].state = WatcherState::Queued { next, ticket };
     }
 
     /// Pauses the watcher until its stream has room.
-    pub(crate) fn pause(&mut self, key: SlabKey, next: i64) {
+    pub(crate) fn pause(&mut self, key: WatcherKey, next: i64) {
         let Some(stream) = self.streams.get_mut(&self.watchers[key].stream) else {
             return;
         };
@@ -647,7 +649,7 @@ impl Core {
     }
 
     /// Sends historical events to an unsynced watcher. Returns false if its stream is full.
-    pub(crate) fn push_history(&mut self, key: SlabKey, revision: i64, events: Bytes) -> bool {
+    pub(crate) fn push_history(&mut self, key: WatcherKey, revision: i64, events: Bytes) -> bool {
         let watcher = &mut self.watchers[key];
         let Some(stream) = self.streams.get(&watcher.stream) else {
             return true;
@@ -678,7 +680,7 @@ impl Core {
     }
 
     /// Cancels a watcher whose events have been compacted.
-    pub(crate) fn cancel_compacted(&mut self, key: SlabKey, compact_revision: i64) {
+    pub(crate) fn cancel_compacted(&mut self, key: WatcherKey, compact_revision: i64) {
         let Watcher { stream, watch_id, .. } = self.watchers[key];
         self.remove_watcher(key);
         if let Some(stream) = self.streams.get_mut(&stream) {
@@ -691,7 +693,7 @@ impl Core {
     }
 
     /// Removes a watcher from everything except its stream's map.
-    fn remove_watcher(&mut self, key: SlabKey) {
+    fn remove_watcher(&mut self, key: WatcherKey) {
         match self.watchers[key].state {
             WatcherState::Synced { .. } => {
                 self.unsync(key);

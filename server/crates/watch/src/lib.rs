@@ -31,7 +31,6 @@ mod output;
 mod ring;
 mod selector;
 mod shared;
-mod slab;
 mod stream;
 mod stream_queue;
 
