@@ -5,7 +5,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use metastore_network::ListenUrl;
-use metastore_proto::{format_duration, parse_boolean, parse_duration, parse_unsigned};
+use metastore_proto::{
+    format_duration, parse_boolean, parse_duration, parse_signed, parse_unsigned,
+};
 
 use super::feature_gates::FeatureGates;
 
@@ -220,34 +222,4 @@ read_values! {
     Vec<ListenUrl>: Value::Urls(urls) => urls;
     Vec<String>: Value::List(words) => words;
     FeatureGates: Value::Gates(gates) => gates;
-}
-
-fn parse_signed(text: &str) -> Result<i64, String> {
-    let (negative, digits) = match text.as_bytes().first() {
-        Some(b'-') => (true, &text[1..]),
-        Some(b'+') => (false, &text[1..]),
-        _ => (false, text),
-    };
-    let magnitude = i128::from(parse_unsigned(digits)?);
-    i64::try_from(if negative { -magnitude } else { magnitude })
-        .map_err(|_| "value out of range".to_owned())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn numbers_accept_go_prefixes() {
-        assert_eq!(parse_unsigned("10"), Ok(10));
-        assert_eq!(parse_unsigned("0x10"), Ok(16));
-        assert_eq!(parse_unsigned("010"), Ok(8));
-        assert_eq!(parse_unsigned("1_000"), Ok(1000));
-        assert_eq!(parse_unsigned("0"), Ok(0));
-        assert_eq!(parse_signed("-1"), Ok(-1));
-        for text in ["", "-1", "x", "0x", "08", "1.5"] {
-            assert!(parse_unsigned(text).is_err(), "{text}");
-        }
-        assert_eq!(parse_unsigned("99999999999999999999"), Err("value out of range".to_owned()));
-    }
 }
