@@ -196,6 +196,19 @@ impl std::fmt::Display for EtcdError {
 
 impl std::error::Error for EtcdError {}
 
+impl EtcdError {
+    /// Recognises an error from the wire, where only its text identifies it.
+    pub fn from_text(text: &str) -> Option<Self> {
+        Self::ALL.iter().copied().find(|error| error.text() == text)
+    }
+
+    /// Whether `status` carries this error.
+    #[cfg(feature = "services")]
+    pub fn matches(self, status: &tonic::Status) -> bool {
+        status.message() == self.text()
+    }
+}
+
 #[cfg(feature = "services")]
 impl From<EtcdError> for tonic::Status {
     fn from(error: EtcdError) -> Self {

@@ -20,10 +20,10 @@ pub fn is_lost(status: &Status) -> bool {
 
 /// Whether a learner rejected a call that only voting members serve.
 pub fn is_rejected_by_learner(status: &Status) -> bool {
-    status.message() == EtcdError::NotSupportedForLearner.text()
+    EtcdError::NotSupportedForLearner.matches(status)
 }
 
 /// Whether a member rejected the call, without executing it, because it has no leader.
 pub fn is_rejected_without_leader(status: &Status) -> bool {
-    status.message() == EtcdError::NoLeader.text()
+    EtcdError::NoLeader.matches(status)
 }

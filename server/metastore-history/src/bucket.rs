@@ -73,8 +73,11 @@ pub struct SnapshotFile {
 
 /// The error for a file that is damaged, or encrypted with another key.
 #[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct Unreadable(pub String);
+#[error("{message}")]
+pub struct Unreadable {
+    message: String,
+    pub is_wrong_key: bool,
+}
 
 /// The bucket or directory of an archive.
 #[derive(Clone)]
@@ -258,7 +261,10 @@ pub fn decode(name: &str, stored: &[u8], key: Option<&str>) -> anyhow::Result<Hi
         anyhow::ensure!(history.base.revision > 0, "it is empty");
         Ok(history)
     });
-    Ok(history.map_err(|error| Unreadable(format!("cannot read {name}: {error:#}")))?)
+    Ok(history.map_err(|error| Unreadable {
+        message: format!("cannot read {name}: {error:#}"),
+        is_wrong_key: error.is::<artifact::WrongKey>(),
+    })?)
 }
 
 /// Returns the directory of a file in its timeline, and its name without extensions.

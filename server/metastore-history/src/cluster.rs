@@ -52,9 +52,9 @@ pub struct RpcError(pub Status);
 
 impl std::fmt::Display for RpcError {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let advice = match self.0.message() {
-            text if text == EtcdError::UserEmpty.text() => "; use --user",
-            text if text == EtcdError::PermissionDenied.text() => {
+        let advice = match EtcdError::from_text(self.0.message()) {
+            Some(EtcdError::UserEmpty) => "; use --user",
+            Some(EtcdError::PermissionDenied) => {
                 "; `log` must read the keys, `undo` also write them, and `archive` needs the root role"
             }
             _ if metastore_client::is_unsent(&self.0) => "; check --endpoints, --cacert and --cert",
@@ -68,9 +68,7 @@ impl std::error::Error for RpcError {}
 
 /// Whether `error` is the `expected` etcd error.
 pub fn is_etcd_error(error: &anyhow::Error, expected: EtcdError) -> bool {
-    error
-        .downcast_ref::<RpcError>()
-        .is_some_and(|rpc_error| rpc_error.0.message() == expected.text())
+    error.downcast_ref::<RpcError>().is_some_and(|RpcError(status)| expected.matches(status))
 }
 
 /// Whether a read has failed because its revision is compacted, or in the future.

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use futures::{StreamExt, stream};
-use metastore_object_stores::artifact::WRONG_KEY;
 use tokio::time::timeout;
 
 use crate::bucket::{Bucket, ChangeFile, Heartbeat, SnapshotFile, TimelineStart, Unreadable};
@@ -149,12 +148,12 @@ impl Timeline {
                 let history = match self.bucket.read(&file.name).await {
                     Ok(Some(history)) => history,
                     Ok(None) => return Ok(None),
-                    Err(error) if error.is::<Unreadable>() => {
-                        let is_other_key = error.to_string().contains(WRONG_KEY);
-                        damage = damage.max(Some((file.first_revision, error.to_string())));
-                        if is_other_key { break } else { continue }
+                    Err(error) => {
+                        let error: Unreadable = error.downcast()?;
+                        let found = (file.first_revision, error.to_string(), error.is_wrong_key);
+                        damage = damage.max(Some(found));
+                        if error.is_wrong_key { break } else { continue }
                     }
-                    Err(error) => return Err(error),
                 };
                 if history.last_revision() > end.position.revision {
                     end = End { position: history.end(), complete_ms: history.complete_ms };
@@ -163,12 +162,10 @@ impl Timeline {
             }
         }
         let revision = end.position.revision;
-        let mut damage = damage
-            .filter(|(first, _)| *first > revision)
-            .map(|(_, cause)| Damage::Unreadable { revision, cause });
-        if let Some(Damage::Unreadable { cause, .. }) = &damage {
-            ensure!(!cause.contains(WRONG_KEY), "{cause}; use the right --age-key-file");
-        }
+        let mut damage = match damage.filter(|(first, ..)| *first > revision) {
+            Some((_, cause, true)) => bail!("{cause}; use the right --age-key-file"),
+            damage => damage.map(|(_, cause, _)| Damage::Unreadable { revision, cause }),
+        };
         match self.heartbeat {
             Some(heartbeat) if heartbeat.revision <= revision => {
                 end.complete_ms = later(end.complete_ms, heartbeat.time_ms)

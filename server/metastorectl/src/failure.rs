@@ -1,5 +1,7 @@
 //! Command errors and their exit codes.
 
+use metastore_proto::error_text::EtcdError;
+
 /// etcdctl's exit codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExitCode {
@@ -68,6 +70,11 @@ impl Failure {
     pub fn hint(&self) -> Option<&str> {
         let known = HINTS.iter().find(|(error, _)| self.message.contains(error));
         self.hint.as_deref().or(known.map(|(_, hint)| *hint))
+    }
+
+    /// Whether this is the `expected` etcd error.
+    pub fn is(&self, expected: EtcdError) -> bool {
+        EtcdError::from_text(&self.message) == Some(expected)
     }
 
     /// Creates a failure with exit code 1.

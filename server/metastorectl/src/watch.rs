@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use metastore_client::{Cluster, ClusterWatch};
+use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb as pb;
 use metastore_proto::retry::is_lost;
 use tonic::Status;
@@ -43,7 +44,7 @@ impl Watch {
             let response = match self.advance().await {
                 Ok(response) => response,
                 // clientv3 gives up here, too.
-                Err(status) if status.message() == "etcdserver: no leader" => return Err(status),
+                Err(status) if EtcdError::NoLeader.matches(&status) => return Err(status),
                 Err(status) if is_lost(&status) => {
                     self.responses = None;
                     tokio::time::sleep(RETRY_INTERVAL).await;

@@ -53,7 +53,7 @@ impl Case<'_> {
         let text = match &error {
             ConfigError::Usage(text) => text.lines().next().unwrap_or_default().to_owned(),
             ConfigError::Conflict { variable } => format!("{error} {variable}"),
-            ConfigError::Invalid { message } => message.clone(),
+            ConfigError::Invalid { .. } | ConfigError::NoAdvertiseClientUrls => error.to_string(),
         };
         Rejection { exit_code: i32::from(error.exit_code()), text }
     }

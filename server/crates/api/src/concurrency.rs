@@ -45,10 +45,8 @@ pub struct Session {
 /// Converts an error to what etcd would return. Its services call the store through clientv3, which drops the codes of
 /// known errors, so they arrive as `Unknown`. `Stopped` keeps its code so that clients fail over.
 pub fn client_status(status: Status) -> Status {
-    let is_known = EtcdError::ALL
-        .iter()
-        .any(|error| error.text() == status.message() && !UNRECOGNISED.contains(error));
-    if is_known && status.message() != EtcdError::Stopped.text() {
+    let known = EtcdError::from_text(status.message());
+    if known.is_some_and(|error| error != EtcdError::Stopped && !UNRECOGNISED.contains(&error)) {
         return Status::unknown(status.message());
     }
     status

@@ -48,5 +48,5 @@ impl Credentials {
 /// Whether a request was rejected because it lacked a valid token.
 pub fn needs_login(status: &Status) -> bool {
     let errors = [EtcdError::InvalidAuthToken, EtcdError::UserEmpty, EtcdError::AuthOldRevision];
-    errors.iter().any(|error| error.text() == status.message())
+    errors.iter().any(|error| error.matches(status))
 }

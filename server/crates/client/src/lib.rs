@@ -436,7 +436,7 @@ impl Cluster {
             routed.unwrap_or_else(|_| Err(Status::unavailable("no response to the login")));
         let response = match routed {
             Ok((response, _)) => response,
-            Err(status) if status.message() == EtcdError::AuthNotEnabled.text() => {
+            Err(status) if EtcdError::AuthNotEnabled.matches(&status) => {
                 *has_response = true;
                 return Ok(false);
             }
@@ -484,7 +484,7 @@ impl Cluster {
                     }
                     // Users or roles have just changed. The request had no effect.
                     Err(status)
-                        if status.message() == EtcdError::AuthOldRevision.text()
+                        if EtcdError::AuthOldRevision.matches(&status)
                             && retries < OLD_REVISION_RETRIES_MAX =>
                     {
                         retries += 1;

@@ -447,14 +447,13 @@ fn revision_of(header: Option<&ResponseHeader>) -> i64 {
 
 /// Translates an error of the source for a client.
 fn error_of(status: &Status) -> RequestError {
-    let known = EtcdError::ALL.iter().find(|error| error.text() == status.message());
-    match known {
+    match EtcdError::from_text(status.message()) {
         // Clients must not mistake this for a rejection of their own password.
         Some(EtcdError::AuthFailed) => RequestError::Unknown(format!(
             "--mirror-user cannot log in at the source cluster: {}",
             status.message()
         )),
-        Some(error) => (*error).into(),
+        Some(error) => error.into(),
         None if is_unsent(status) => RequestError::Unavailable(format!(
             "the other cluster does not respond: {}",
             status.message()

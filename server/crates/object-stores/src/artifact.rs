@@ -13,12 +13,15 @@ use object_store::{ObjectStore, ObjectStoreExt};
 use sha2::{Digest, Sha256};
 use tokio_util::io::{StreamReader, SyncIoBridge};
 
+/// The error for an artifact that none of the given keys decrypts.
+#[derive(Debug, thiserror::Error)]
+#[error("the artifact is encrypted with another key")]
+pub struct WrongKey;
+
 /// The suffix of a compressed artifact. Precedes [`ENCRYPTED`].
 pub const COMPRESSED: &str = ".zst";
 /// The suffix of an encrypted artifact.
 pub const ENCRYPTED: &str = ".age";
-/// The error for an artifact that none of the given keys decrypts.
-pub const WRONG_KEY: &str = "the artifact is encrypted with another key";
 /// The read buffer size.
 const BUFFER_BYTES: usize = 1 << 20;
 
@@ -103,7 +106,7 @@ fn compress<W: Write>(mut snapshot: impl Read, name: &str, mut output: W) -> io:
 /// Decodes an artifact into the snapshot it contains.
 ///
 /// # Errors
-/// If the artifact is corrupt or encrypted with a different key ([`WRONG_KEY`]), or on an I/O error.
+/// If the artifact is corrupt or encrypted with a different key ([`WrongKey`]), or on an I/O error.
 pub fn read(
     artifact: impl BufRead,
     name: &str,
@@ -115,7 +118,7 @@ pub fn read(
     };
     let identities = identities(key)?.into_identities()?;
     let identities = identities.iter().map(|identity| identity.as_ref() as _);
-    let plain = Decryptor::new_buffered(artifact)?.decrypt(identities).context(WRONG_KEY)?;
+    let plain = Decryptor::new_buffered(artifact)?.decrypt(identities).context(WrongKey)?;
     Ok(decompress(BufReader::new(plain), name, snapshot)?)
 }
 

@@ -107,6 +107,9 @@ pub enum ConfigError {
         /// etcd's text.
         message: String,
     },
+    /// The member has no client URL to advertise. Exit status 1.
+    #[error("--advertise-client-urls is required when --listen-client-urls is set explicitly")]
+    NoAdvertiseClientUrls,
     /// Flag and environment set the same option: exit status 1.
     #[error(
         "conflicting environment variable is shadowed by corresponding command-line flag (either unset environment variable or disable flag))"
@@ -131,7 +134,7 @@ impl ConfigError {
     pub const fn exit_code(&self) -> u8 {
         match self {
             Self::Usage(_) => 2,
-            Self::Invalid { .. } | Self::Conflict { .. } => 1,
+            Self::Invalid { .. } | Self::NoAdvertiseClientUrls | Self::Conflict { .. } => 1,
         }
     }
 
@@ -139,20 +142,11 @@ impl ConfigError {
     pub fn report(&self) {
         match self {
             Self::Usage(text) => log::write_stderr(text),
-            Self::Invalid { message } => {
-                log::record(
-                    log::Level::Warn,
-                    log::here!(),
-                    "failed to verify flags",
-                    &[("error", message.as_str().into())],
-                );
-                if message == validate::ADVERTISE_CLIENT_URLS_REQUIRED {
-                    log::record(
-                        log::Level::Warn,
-                        log::here!(),
-                        "advertise client URLs are not set",
-                        &[("error", message.as_str().into())],
-                    );
+            Self::Invalid { .. } | Self::NoAdvertiseClientUrls => {
+                let warn = |message| Notice::warn(message).with("error", &self.to_string()).log();
+                warn("failed to verify flags");
+                if *self == Self::NoAdvertiseClientUrls {
+                    warn("advertise client URLs are not set");
                 }
             }
             Self::Conflict { variable } => log::record(

@@ -18,10 +18,6 @@ use super::{ConfigError, Notice};
 pub const METRICS_NEED_TLS: &str =
     "client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url";
 
-/// etcd's text; scripts look for it.
-pub(super) const ADVERTISE_CLIENT_URLS_REQUIRED: &str =
-    "--advertise-client-urls is required when --listen-client-urls is set explicitly";
-
 /// etcd's warnings about deprecated options.
 const DEPRECATED: &[(&str, &str)] = &[
     ("max-snapshots", "--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8."),
@@ -69,7 +65,7 @@ pub(super) fn check(
     check_timeouts(&options)?;
     check_request_size(&options)?;
     if options.advertise_client_urls.is_empty() {
-        return Err(ConfigError::invalid(ADVERTISE_CLIENT_URLS_REQUIRED));
+        return Err(ConfigError::NoAdvertiseClientUrls);
     }
     let auto_compaction = check_auto_compaction(&options)?;
     check_features(&options, &settings, notices)?;

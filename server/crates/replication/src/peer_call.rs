@@ -215,9 +215,8 @@ impl PeerResponse {
             Some(Outcome::Value(value)) => Ok(T::decode(value).map_err(unreadable)?),
             Some(Outcome::NotLeader(_)) | None => Err(LeaderCallError::NotLeader),
             Some(Outcome::Error(text)) => {
-                let known = EtcdError::ALL.iter().find(|error| error.text() == text);
-                Err(known
-                    .map_or_else(|| RequestError::Unknown(text).into(), |error| (*error).into()))
+                let known = EtcdError::from_text(&text);
+                Err(known.map_or_else(|| RequestError::Unknown(text).into(), Into::into))
             }
         }
     }

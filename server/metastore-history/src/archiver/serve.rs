@@ -14,7 +14,7 @@ use metastore_proto::v1::{ArchivedVersion, Lookup, LookupsRequest, ReportRequest
 use tokio::time::{sleep, timeout};
 
 use super::state::Archiver;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, RpcError};
 use crate::format::History;
 use crate::kubernetes::Registry;
 use crate::selection::Selection;
@@ -70,7 +70,9 @@ pub async fn run(archiver: &Archiver, endpoints: &[String], options: &DialOption
             {
                 let Err(error) = serve(archiver, &Cluster(member)).await else { continue };
                 tracing::debug!(endpoint, error = text::cause(&error), "cannot serve the web UI");
-                let is_etcd = error.to_string().contains("unknown service");
+                let is_etcd = error
+                    .downcast_ref()
+                    .is_some_and(|RpcError(status)| status.code() == tonic::Code::Unimplemented);
                 sleep(if is_etcd {
                     MEMBERS_INTERVAL
                 } else {

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
-use metastore_object_stores::artifact::WRONG_KEY;
 use metastore_revision_model::KeyRange;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -109,7 +108,7 @@ impl<'a> Uploader<'a> {
                 }
                 // Skips a damaged file, but not one that is encrypted with another key: the right key can still read it.
                 Err(error)
-                    if error.is::<Unreadable>() && !error.to_string().contains(WRONG_KEY) =>
+                    if error.downcast_ref().is_some_and(|file: &Unreadable| !file.is_wrong_key) =>
                 {
                     tracing::warn!(%error, "skipping a spooled file");
                     Ok(None)

@@ -5,6 +5,7 @@ use std::os::unix::ffi::OsStrExt;
 
 use bytes::Bytes;
 use metastore_proto::authpb::{Permission, UserAddOptions};
+use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb as pb;
 use metastore_revision_model::prefix_end;
 
@@ -136,7 +137,7 @@ async fn enable(context: Context) -> Result<(), Failure> {
             client.with_timeout(client.auth().auth_enable(pb::AuthEnableRequest {})).await;
         match response {
             Ok(_) => break,
-            Err(failure) if failure.message == "etcdserver: root user does not have root role" => {
+            Err(failure) if failure.is(EtcdError::RootRoleNotExist) => {
                 let request = pb::AuthRoleAddRequest { name: ROOT.into() };
                 client.with_timeout(client.auth().role_add(request)).await?;
                 let request = pb::AuthUserGrantRoleRequest { user: ROOT.into(), role: ROOT.into() };

@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use futures::future::join_all;
+use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb as pb;
 use metastore_proto::format_duration;
 
@@ -94,7 +95,7 @@ async fn check_health(endpoint: &str, options: &ClientOptions) -> EndpointHealth
     match read {
         Ok(_) => {}
         // The read went through consensus before it was rejected.
-        Err(failure) if failure.message == "etcdserver: permission denied" => {}
+        Err(failure) if failure.is(EtcdError::PermissionDenied) => {}
         Err(failure) => {
             health.error = failure.message;
             return health;

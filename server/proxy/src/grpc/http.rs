@@ -115,7 +115,7 @@ async fn check(upstream: &Cluster) -> Result<(), String> {
         Ok(Err(status)) => status,
         Err(_) => Status::deadline_exceeded("context deadline exceeded"),
     };
-    if status.message() == EtcdError::PermissionDenied.text() {
+    if EtcdError::PermissionDenied.matches(&status) {
         Ok(())
     } else {
         Err(format!("GET ERROR:{}", status.message()))

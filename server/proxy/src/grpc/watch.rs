@@ -494,7 +494,7 @@ impl Group {
     fn on_upstream_lost(&mut self, number: u64, status: &Status) -> Option<i64> {
         let position = self.position(number)?;
         let broadcast = &mut self.broadcasts[position];
-        if status.message() == EtcdError::NoLeader.text() {
+        if EtcdError::NoLeader.matches(status) {
             // Their watches are removed when their streams end.
             for receiver in broadcast.receivers.values_mut() {
                 if receiver.stream.requires_leader {

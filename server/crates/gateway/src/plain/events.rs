@@ -149,7 +149,7 @@ impl<S: Callee> Exchange<S> {
         let read: Result<metastore_proto::etcdserverpb::RangeResponse, _> =
             self.caller.unary(rpc::RANGE.path(), &request).await;
         match read {
-            Err(status) if status.message() != EtcdError::FutureRev.text() => Err(status.into()),
+            Err(status) if !EtcdError::FutureRev.matches(&status) => Err(status.into()),
             _ => Ok(()),
         }
     }

@@ -89,7 +89,7 @@ fn status_of(status: &Status) -> StatusCode {
     ];
     SPECIAL
         .iter()
-        .find(|(error, _)| error.text() == status.message())
+        .find(|(error, _)| error.matches(status))
         .map_or_else(|| http_status(status.code()), |(_, status)| *status)
 }
 
