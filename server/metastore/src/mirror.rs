@@ -156,7 +156,7 @@ pub async fn until_source_is_missing(keyspace: &Keyspace, source: &Source) -> St
     if let Ok(Some(_)) = source {
         return std::future::pending().await;
     }
-    keyspace.state.mirror.until_mirroring().await;
+    keyspace.mirror().until_mirroring().await;
     match source {
         Err(error) => error.clone(),
         Ok(_) => "this cluster is mirroring another one: start this member with --mirror-endpoints, like the others".to_owned(),

@@ -628,7 +628,7 @@ async fn stop(config: &Config, member: &Member, stop: &watch::Sender<bool>, is_g
     }
     member.replication.drain();
     stop.send_replace(true);
-    member.keyspace.state.close();
+    member.keyspace.state().close();
     member.replication.consensus.shutdown().await;
     // Flushing traces blocks on the collector connection, which this thread drives.
     if traces::is_on() && tokio::task::spawn_blocking(traces::stop).await.is_err() {

@@ -351,7 +351,7 @@ pub(crate) async fn watch_member(
 ) -> i64 {
     let (sender, mut responses) = mpsc::unbounded_channel();
     let request: Request = Box::new(move |member| {
-        let stream = member.keyspace.state.hub.open_stream();
+        let stream = member.keyspace.hub().open_stream();
         Box::pin(watch(stream, next, sender))
     });
     let endpoint = shared.endpoints[member as usize - 1].lock().clone();

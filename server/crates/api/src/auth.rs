@@ -58,7 +58,7 @@ async fn read(
 ) -> Result<(Arc<AuthState>, Option<ResponseHeader>), Status> {
     let keyspace = call.keyspace();
     let identity = keyspace.identify(&call.credentials).await?;
-    keyspace.replication.linearize_as_proposal(kind).await?;
+    keyspace.replication().linearize_as_proposal(kind).await?;
     let state = keyspace.auth().state();
     check(&state, identity.as_ref())?;
     Ok((state, Some(keyspace.header())))

@@ -70,7 +70,7 @@ async fn range_checked(
     observe_range(read_started, result.is_ok());
     keyspace.check_unchanged(identity.as_ref())?;
     let mut response = result?;
-    let (elapsed, threshold) = (started.elapsed(), keyspace.options.warning_apply_duration);
+    let (elapsed, threshold) = (started.elapsed(), keyspace.options().warning_apply_duration);
     if elapsed > threshold {
         slow_requests::warn_slow_range(elapsed, threshold, &request, &response);
     }
@@ -179,9 +179,9 @@ async fn reserve_lists<'a>(
     }
     let everything = Bytes::from_static(b"\0");
     let total_keys = count_keys(keyspace, everything.clone(), everything).await?;
-    let size = keyspace.state.space.used_bytes();
+    let size = keyspace.space().used_bytes();
     let bytes_per_key = size.checked_div(total_keys).unwrap_or(0);
-    let limit = keyspace.replication.request_timeout();
+    let limit = keyspace.replication().request_timeout();
     match tokio::time::timeout(limit, budget.reserve(keys, bytes_per_key)).await {
         Ok(reservation) => {
             *call.list_reservation.lock() = reservation;
@@ -284,7 +284,7 @@ async fn read_only_txn(call: &Call, request: TxnRequest) -> Result<TxnResponse, 
     );
     keyspace.check_unchanged(identity.as_ref())?;
     let response = result?;
-    let (elapsed, threshold) = (started.elapsed(), keyspace.options.warning_apply_duration);
+    let (elapsed, threshold) = (started.elapsed(), keyspace.options().warning_apply_duration);
     if elapsed > threshold {
         slow_requests::warn_slow_read_only_txn(elapsed, threshold, &request, &response);
     }
@@ -318,7 +318,7 @@ pub async fn compact(
     let proposal = keyspace.propose(request, &call.credentials);
     let mut response = traces::in_span("compact", attributes, proposal).await?;
     if physical {
-        keyspace.state.compaction.wait_finished(revision).await;
+        keyspace.compaction().wait_finished(revision).await;
     }
     response.header = Some(keyspace.header());
     Ok(response)
@@ -453,7 +453,7 @@ fn stream_range(
     keyspace: Arc<Keyspace>,
     request: RangeRequest,
 ) -> impl Stream<Item = Result<RangeStreamResponse, Status>> + Send {
-    let chunk_bytes = keyspace.options.request_bytes_max;
+    let chunk_bytes = keyspace.options().request_bytes_max;
     async_stream::try_stream! {
         let mut cursor = keyspace
             .reader()

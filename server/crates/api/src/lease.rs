@@ -37,7 +37,7 @@ pub async fn grant(
         request.id = rand::rng().random::<i64>() & i64::MAX;
     }
     // The minimum TTL depends on this member's flags, so enforce it before proposing: apply must be deterministic.
-    request.ttl = metastore_lease::granted_ttl(request.ttl, keyspace.options.lease_ttl_min)
+    request.ttl = metastore_lease::granted_ttl(request.ttl, keyspace.options().lease_ttl_min)
         .map_err(|_| EtcdError::LeaseTTLTooLarge)?;
     let (id, ttl) = (request.id, request.ttl);
     let attributes = || vec![KeyValue::new("id", id), KeyValue::new("ttl", ttl)];
@@ -75,7 +75,7 @@ pub async fn time_to_live(
 
 pub async fn leases(call: &Call, _: LeaseLeasesRequest) -> Result<LeaseLeasesResponse, Status> {
     let keyspace = call.keyspace();
-    let leases = keyspace.state.leases.by_expiry();
+    let leases = keyspace.leases().by_expiry();
     keyspace.check_leases_read(&leases, &*keyspace.reader(), &call.credentials).await?;
     Ok(LeaseLeasesResponse {
         header: Some(keyspace.header()),

@@ -37,7 +37,7 @@ pub async fn alarm(call: &Call, request: AlarmRequest) -> Result<AlarmResponse, 
     let keyspace = call.keyspace();
     let alarms = if request.action() == AlarmAction::Get {
         keyspace.check_identified(&call.credentials).await?;
-        keyspace.alarms(request).await?
+        keyspace.handle_alarm(request).await?
     } else {
         keyspace.check_admin(&call.credentials).await?;
         keyspace.propose(request, &Credentials::None).await?
@@ -88,7 +88,7 @@ pub async fn hash_kv(
     HashKvRequest { revision }: HashKvRequest,
 ) -> Result<HashKvResponse, Status> {
     let keyspace = call.keyspace();
-    if let Some(cached) = keyspace.state.compaction.hash(revision) {
+    if let Some(cached) = keyspace.compaction().hash(revision) {
         return Ok(HashKvResponse {
             header: Some(keyspace.header()),
             hash: cached.hash,

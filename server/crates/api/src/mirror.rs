@@ -28,7 +28,7 @@ pub async fn status(
     request: MirrorStatusRequest,
 ) -> Result<MirrorStatusResponse, Status> {
     let keyspace = call.keyspace();
-    let record = keyspace.state.mirror.record();
+    let record = keyspace.mirror().record();
     let stage = record.as_ref().map(|record| record.stage());
     let is_rollback = record.as_ref().is_some_and(|record| record.is_rollback);
     let mut response = MirrorStatusResponse {
@@ -49,7 +49,7 @@ pub async fn status(
     {
         let revision = tokio::time::timeout(SOURCE_TIMEOUT, mirror.source_revision()).await;
         response.source_revision = revision.unwrap_or(0);
-        if let Some(direct_write) = keyspace.state.mirror.last_direct_write() {
+        if let Some(direct_write) = keyspace.mirror().last_direct_write() {
             response.direct_writes = direct_write.changes;
             response.direct_write_seconds_ago = direct_write.at.elapsed().as_secs();
             response.direct_write_key = direct_write.key;
@@ -61,7 +61,7 @@ pub async fn status(
         response.blockers = if request.check {
             mirror.blockers(request.accept_direct_writers).await
         } else {
-            keyspace.state.mirror.stall().map(|stall| stall.reason).into_iter().collect()
+            keyspace.mirror().stall().map(|stall| stall.reason).into_iter().collect()
         };
         response.header = Some(keyspace.header());
     } else if request.check {

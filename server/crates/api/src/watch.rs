@@ -74,7 +74,7 @@ pub async fn serve(
             return call::failure(status);
         }
     };
-    let hub = &call.keyspace().state.hub;
+    let hub = call.keyspace().hub();
     let outputs = if is_batched { hub.open_batched_stream() } else { hub.open_stream() };
     let early_progress = call.services.early_progress();
     let watched = early_progress

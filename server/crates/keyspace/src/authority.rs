@@ -237,7 +237,10 @@ impl Keyspace {
     ///
     /// # Errors
     /// `request timed out` without a quorum, or the source's error while mirroring.
-    pub async fn alarms(&self, request: AlarmRequest) -> Result<Vec<AlarmMember>, RequestError> {
+    pub async fn handle_alarm(
+        &self,
+        request: AlarmRequest,
+    ) -> Result<Vec<AlarmMember>, RequestError> {
         if self.is_mirroring() {
             return self.propose(request, &Credentials::None).await;
         }

@@ -39,14 +39,20 @@ use metastore_store::{CommandResponse, HashKv, MirrorError, Reader};
 use metastore_telemetry::log::Level;
 use metastore_telemetry::metrics::{self, METRICS};
 use metastore_telemetry::recent::event;
+use metastore_watch::Hub;
 use tokio::time::Instant;
 
+use self::alarms::Alarms;
 use self::auth::{AuthApplied, Credentials};
 use self::authority::Source;
 use self::auto_compaction::AutoCompaction;
+use self::compaction::Compaction;
+use self::lease::LeaseManager;
 use self::limits::{ClientLimits, ListBudget};
+use self::mirror::MirrorTracker;
 pub use self::proposals::Proposal;
 use self::read_latency::ReadLatency;
+use self::space::SpaceGauge;
 pub use self::state::{Batch, State, StateOptions, WrittenBatch};
 
 /// The apply backlog up to which lease revocations are accepted with the `PriorityRequest` feature gate.
@@ -111,12 +117,9 @@ pub const DEFAULT_KEYSPACE: u32 = 0;
 /// ```
 pub struct Keyspace {
     cluster_id: u64,
-    /// The state machine.
-    pub state: Arc<State>,
-    /// Proposes commands and serves read indexes.
-    pub replication: Arc<Replication>,
-    /// The options.
-    pub options: KeyspaceOptions,
+    state: Arc<State>,
+    replication: Arc<Replication>,
+    options: KeyspaceOptions,
     client_limits: Option<Arc<ClientLimits>>,
     list_budget: Option<ListBudget>,
     read_latency: ReadLatency,
@@ -146,6 +149,51 @@ impl Keyspace {
     /// The cluster id in response headers.
     pub fn cluster_id(&self) -> u64 {
         self.cluster_id
+    }
+
+    /// The state machine.
+    pub fn state(&self) -> &Arc<State> {
+        &self.state
+    }
+
+    /// The active alarms.
+    pub fn alarms(&self) -> &Alarms {
+        &self.state.alarms
+    }
+
+    /// The quota usage.
+    pub fn space(&self) -> &SpaceGauge {
+        &self.state.space
+    }
+
+    /// The watch hub.
+    pub fn hub(&self) -> &Hub {
+        &self.state.hub
+    }
+
+    /// The lease expiry state.
+    pub fn leases(&self) -> &LeaseManager {
+        &self.state.leases
+    }
+
+    /// The background compaction.
+    pub fn compaction(&self) -> &Compaction {
+        &self.state.compaction
+    }
+
+    /// The mirroring state.
+    pub fn mirror(&self) -> &MirrorTracker {
+        &self.state.mirror
+    }
+
+    /// Proposes commands and serves read indexes.
+    pub fn replication(&self) -> &Arc<Replication> {
+        &self.replication
+    }
+
+    /// The options.
+    pub fn options(&self) -> &KeyspaceOptions {
+        &self.options
     }
 
     /// The per-client limits, if any are configured.

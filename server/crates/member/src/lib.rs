@@ -145,7 +145,7 @@ impl Member {
         options: MemberOptions,
     ) -> Self {
         Self {
-            replication: Arc::clone(&keyspace.replication),
+            replication: Arc::clone(keyspace.replication()),
             keyspace,
             directory: Arc::clone(&state_machine.directory),
             health: Arc::clone(state_machine.engines().health()),

@@ -22,9 +22,9 @@ pub fn collect(member: &Member, families: &mut Families) -> Result<(), EngineErr
     store(member, families)?;
     storage_health(member, families);
     watches(member, families);
-    let auth_revision = member.keyspace.state.auth.revision() as f64;
+    let auth_revision = member.keyspace.auth().revision() as f64;
     families.add("etcd_debugging_auth_revision", auth_revision);
-    let alarms = member.keyspace.state.alarms.list(AlarmType::None as i32);
+    let alarms = member.keyspace.alarms().list(AlarmType::None as i32);
     families.add_all(
         "etcd_debugging_server_alarms",
         alarms.into_iter().map(|alarm| {
@@ -35,8 +35,8 @@ pub fn collect(member: &Member, families: &mut Families) -> Result<(), EngineErr
             (labels, 1.0)
         }),
     );
-    families.add("metastore_leases", member.keyspace.state.leases.len() as f64);
-    let stall = member.keyspace.state.mirror.stall();
+    families.add("metastore_leases", member.keyspace.leases().len() as f64);
+    let stall = member.keyspace.mirror().stall();
     families.add("metastore_mirror_stalled", flag(stall.is_some()));
     Ok(())
 }
@@ -107,7 +107,7 @@ fn leadership(member: &Member, families: &mut Families) {
         ("metastore_apply_backlog_entries", (committed - applied) as f64),
         (
             "etcd_server_quota_backend_bytes",
-            member.keyspace.state.space.quota_bytes().map_or(-1.0, |bytes| bytes as f64),
+            member.keyspace.space().quota_bytes().map_or(-1.0, |bytes| bytes as f64),
         ),
     ] {
         families.add(name, value);
@@ -237,7 +237,7 @@ fn store(member: &Member, families: &mut Families) -> Result<(), EngineError> {
 }
 
 fn watches(member: &Member, families: &mut Families) {
-    let hub = member.keyspace.state.hub.statistics();
+    let hub = member.keyspace.hub().statistics();
     for (name, value) in [
         ("etcd_debugging_mvcc_watch_stream_total", hub.streams),
         ("etcd_debugging_mvcc_watcher_total", hub.watchers),

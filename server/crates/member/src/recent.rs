@@ -68,7 +68,7 @@ pub(crate) async fn measure(member: Arc<Member>) {
             round_to_micros(requests.quantile(0.99)),
             round_to_micros(syncs.quantile(0.99)),
             reader.logical_bytes() as f64,
-            member.keyspace.state.hub.statistics().watchers as f64,
+            member.keyspace.hub().statistics().watchers as f64,
             round_to_micros(Some((cpu - cpu_before) / seconds)),
             reader.revision() as f64,
         ];
@@ -99,7 +99,7 @@ impl Member {
             "term": status.term,
             "applied_index": self.applied_index(),
             "bytes_in_use": self.keyspace.reader().logical_bytes(),
-            "quota_bytes": self.keyspace.state.space.quota_bytes(),
+            "quota_bytes": self.keyspace.space().quota_bytes(),
             "disk_free_bytes": disk.map(|disk| disk.free),
             "disk_size_bytes": disk.map(|disk| disk.total),
             "storage_problem": self.health.problem(),
@@ -125,8 +125,8 @@ impl Member {
         let members = members.iter().map(|record| self.recent_of(record, seconds, is_anonymous));
         let members = futures::future::join_all(members).await;
         let keyspace = &self.keyspace;
-        let alarms = keyspace.state.alarms.list(0).into_iter();
-        let stall = keyspace.state.mirror.stall();
+        let alarms = keyspace.alarms().list(0).into_iter();
+        let stall = keyspace.mirror().stall();
         let leader = self.replication.leader();
         // The web UI must work on a corrupt member, so that it can report the corruption.
         let keys = match keyspace.reader().key_count() {

@@ -60,7 +60,7 @@ fn replenish(member_directory: &Path) -> io::Result<bool> {
 
 /// Maintains the reserve, and blocks growth of the store unless a quorum has enough space.
 pub async fn maintain(member: Arc<Member>, member_directory: PathBuf) {
-    let space = &member.keyspace.state.space;
+    let space = member.keyspace.space();
     let mut has_warned = false;
     loop {
         let directory = member_directory.clone();

@@ -29,11 +29,11 @@ impl Member {
         if status.leader.is_none() {
             errors.push(EtcdError::NoLeader.text().to_owned());
         }
-        errors.extend(keyspace.state.alarms.list(0).iter().map(alarms::text));
+        errors.extend(keyspace.alarms().list(0).iter().map(alarms::text));
         errors.extend(self.health.problem());
-        let stall = keyspace.state.mirror.stall();
+        let stall = keyspace.mirror().stall();
         errors.extend(stall.map(|stall| stall.to_string()));
-        if keyspace.state.space.disk_is_low.load(Ordering::Relaxed) {
+        if keyspace.space().disk_is_low.load(Ordering::Relaxed) {
             errors.push(DISK_IS_LOW.to_owned());
         }
         Ok(StatusResponse {
@@ -43,7 +43,7 @@ impl Member {
             leader: status.leader.unwrap_or_default(),
             // The status may lag, and whatever is applied is also committed.
             raft_index: status.committed.map_or(0, |position| position.index + 1).max(applied),
-            raft_term: keyspace.state.mirror.term(status.term),
+            raft_term: keyspace.mirror().term(status.term),
             raft_applied_index: applied,
             errors,
             db_size_in_use: size.used_bytes.cast_signed(),
@@ -52,7 +52,7 @@ impl Member {
                 .storage_version()
                 .map(|version| version.to_string())
                 .unwrap_or_default(),
-            db_size_quota: keyspace.state.space.quota_bytes().map_or(-1, u64::cast_signed),
+            db_size_quota: keyspace.space().quota_bytes().map_or(-1, u64::cast_signed),
             is_mirroring: keyspace.is_mirroring(),
             downgrade_info: Some(DowngradeInfo {
                 enabled: directory.downgrade_target.is_some(),

@@ -84,7 +84,7 @@ pub fn start_threads(
         ("watch", Hub::run as fn(&Hub) -> Result<(), EngineError>),
         ("watch-catch-up", Hub::run_catch_up),
     ] {
-        let hub = member.keyspace.state.hub.clone();
+        let hub = member.keyspace.hub().clone();
         let (fatal, health) = (fatal.clone(), Arc::clone(&member.health));
         let thread = thread::Builder::new().name(name.to_owned());
         thread.spawn(move || {
@@ -94,7 +94,7 @@ pub fn start_threads(
             }
         })?;
     }
-    let state = Arc::clone(&member.keyspace.state);
+    let state = Arc::clone(member.keyspace.state());
     let (batch, delay) =
         (member.options.compaction_batch_revisions, member.options.compaction_sleep_interval);
     let thread = thread::Builder::new().name("compaction".to_owned());
@@ -153,7 +153,7 @@ pub async fn monitor_leadership(member: Arc<Member>, bootstrap: Option<Bootstrap
             tokio::spawn(async move { begin_leadership(&member, term, bootstrap).await });
         } else if !is_leader && leader_term.is_some() {
             leader_term = None;
-            member.keyspace.state.leases.demote();
+            member.keyspace.leases().demote();
         }
         if status.changed().await.is_err() {
             return;
@@ -172,7 +172,7 @@ fn record_leadership(member: &Member, lost_leader_at: Option<tokio::time::Instan
 
 async fn begin_leadership(member: &Arc<Member>, term: u64, bootstrap: Option<Bootstrap>) {
     let mut status = member.replication.watch_status();
-    let mirror = &member.keyspace.state.mirror;
+    let mirror = member.keyspace.mirror();
     let duties = async {
         loop {
             // While mirroring, the source cluster decides when leases expire.
@@ -194,7 +194,7 @@ async fn abort_stale_rollback(member: &Member, term: u64) {
     while replication.term() == term && !replication.is_stopping() {
         // Make sure that everything from earlier leaders has been applied.
         if replication.linearize().await.is_ok() {
-            let record = keyspace.state.mirror.record().unwrap_or_default();
+            let record = keyspace.mirror().record().unwrap_or_default();
             if record.stage() != Stage::CuttingOver || !record.is_rollback {
                 return;
             }
@@ -215,7 +215,7 @@ async fn lead(member: &Arc<Member>, term: u64, bootstrap: Option<Bootstrap>) {
     let extend = member.replication.election_timeout();
     if !leadership::begin_leadership(
         &member.replication.consensus,
-        &member.keyspace.state.leases,
+        member.keyspace.leases(),
         term,
         extend,
     )
@@ -312,7 +312,7 @@ pub async fn expire_leases(member: Arc<Member>) {
             continue;
         }
         let term = member.replication.term();
-        let checkpoints = member.keyspace.state.leases.due_checkpoints(term);
+        let checkpoints = member.keyspace.leases().due_checkpoints(term);
         if !checkpoints.is_empty() {
             let request = LeaseCheckpointRequest { checkpoints };
             let keyspace = Arc::clone(&member.keyspace);
@@ -323,7 +323,7 @@ pub async fn expire_leases(member: Arc<Member>) {
             });
         }
         let timeout = member.replication.request_timeout();
-        let leases = &member.keyspace.state.leases;
+        let leases = member.keyspace.leases();
         let revoked = leadership::revoke_due(
             &member.replication.consensus,
             leases,
@@ -354,7 +354,7 @@ pub async fn report_progress(member: Arc<Member>) {
     while !member.replication.is_stopping() {
         ticks.tick().await;
         let tick_started = tokio::time::Instant::now();
-        member.keyspace.state.hub.tick(started.elapsed());
+        member.keyspace.hub().tick(started.elapsed());
         METRICS.watch_progress.observe(tick_started.elapsed().as_secs_f64());
     }
 }
@@ -363,16 +363,16 @@ pub async fn report_progress(member: Arc<Member>) {
 pub async fn monitor_quota(member: Arc<Member>) {
     loop {
         tokio::select! {
-            () = member.keyspace.state.space.over_quota() => {}
+            () = member.keyspace.space().over_quota() => {}
             () = member.replication.stopped() => return,
         }
-        if member.keyspace.state.alarms.is_full() || member.keyspace.state.space.has_room_for(0) {
+        if member.keyspace.alarms().is_full() || member.keyspace.space().has_room_for(0) {
             continue;
         }
         if let Err(error) = member.keyspace.raise_no_space_if_full(0).await {
             tracing::warn!(%error, "the store is over its quota, and raising the NOSPACE alarm failed");
             tokio::time::sleep(RETRY_INTERVAL).await;
-            member.keyspace.state.space.report_if_over_quota();
+            member.keyspace.space().report_if_over_quota();
         }
     }
 }

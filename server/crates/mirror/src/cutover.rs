@@ -90,11 +90,11 @@ impl Mirror {
         if let Err(error) = self.keyspace.until_caught_up().await {
             return vec![error.to_string()];
         }
-        if self.keyspace.state.mirror.stage() != Some(Stage::Mirroring) {
+        if self.keyspace.mirror().stage() != Some(Stage::Mirroring) {
             return vec![self.authoritative_cluster()];
         }
         let mut blockers = Vec::new();
-        let space = &self.keyspace.state.space;
+        let space = self.keyspace.space();
         let mut quotas = self.peer_quotas().await;
         quotas.push((space.used_bytes(), space.quota_bytes()));
         let reached = |(used, quota): (u64, Option<u64>)| quota.filter(|quota| used >= *quota);
@@ -109,12 +109,12 @@ impl Mirror {
             Ok(_) => blockers.push("the source cluster has an alarm".to_owned()),
             Err(error) => blockers.push(format!("the source cluster does not respond: {error}")),
         }
-        if !self.keyspace.state.alarms.list(0).is_empty() {
+        if !self.keyspace.alarms().list(0).is_empty() {
             blockers.push("this cluster has an alarm".to_owned());
         }
         match self.source_voter_count().await {
             Ok(theirs) => {
-                let ours = self.keyspace.replication.status().voters.len();
+                let ours = self.keyspace.replication().status().voters.len();
                 if ours < SAFE_VOTERS && theirs >= SAFE_VOTERS {
                     blockers.push(format!(
                         "this cluster has fewer voting members ({ours}) than the source ({theirs}): add members \
@@ -126,7 +126,7 @@ impl Mirror {
                 blockers.push(format!("cannot list the source cluster's members: {error}"))
             }
         }
-        if let Some(direct_write) = self.keyspace.state.mirror.last_direct_write()
+        if let Some(direct_write) = self.keyspace.mirror().last_direct_write()
             && !accepts_direct_writers
         {
             blockers.push(format!(
@@ -155,8 +155,8 @@ impl Mirror {
 
     /// Describes which cluster is currently authoritative.
     pub(crate) fn authoritative_cluster(&self) -> String {
-        let record = self.keyspace.state.mirror.record().unwrap_or_default();
-        let is_authoritative = self.keyspace.state.mirror.is_authoritative();
+        let record = self.keyspace.mirror().record().unwrap_or_default();
+        let is_authoritative = self.keyspace.mirror().is_authoritative();
         match (record.stage(), record.last_revision) {
             (Stage::CuttingOver, _) => "a cutover is already in progress".to_owned(),
             (_, 0) if is_authoritative => "this cluster is not mirroring another one".to_owned(),
@@ -169,7 +169,7 @@ impl Mirror {
 
     /// Returns the used bytes and quota of each other member that responds. One member at its quota blocks all writes.
     async fn peer_quotas(&self) -> Vec<(u64, Option<u64>)> {
-        let replication = &self.keyspace.replication;
+        let replication = self.keyspace.replication();
         let status = replication.status();
         let members = status.voters.union(&status.learners);
         let others = members.filter(|member| **member != replication.member_id);
@@ -197,7 +197,7 @@ impl Mirror {
     }
 
     fn has_replayed_auth_changes(&self) -> bool {
-        let record = self.keyspace.state.mirror.record();
+        let record = self.keyspace.mirror().record();
         record.is_some_and(|record| record.replayed_auth_changes)
     }
 
@@ -263,10 +263,10 @@ impl Mirror {
     /// After [`CutoverError::Unknown`] or [`CutoverError::Running`], poll the status for the outcome. After any other
     /// error, nothing has changed and the call can be retried.
     pub async fn cutover(&self, options: CutoverOptions) -> Result<CutoverResult, CutoverError> {
-        if !self.keyspace.replication.is_leader() {
+        if !self.keyspace.replication().is_leader() {
             return Err(CutoverError::NotLeader);
         }
-        if self.keyspace.state.mirror.is_authoritative() {
+        if self.keyspace.mirror().is_authoritative() {
             return Err(CutoverError::Rejected(self.authoritative_cluster()));
         }
         // A cutover keeps running after its client disconnects.
@@ -334,7 +334,7 @@ impl Mirror {
 
     /// Whether this is still the most recent cutover.
     fn is_latest_cutover(&self, cutover_id: u64) -> bool {
-        let record = self.keyspace.state.mirror.record();
+        let record = self.keyspace.mirror().record();
         record.is_some_and(|record| record.cutover_id == cutover_id)
     }
 
@@ -343,7 +343,7 @@ impl Mirror {
         let response = self.alarms(AlarmAction::Activate, cutover_id, AlarmType::Corrupt);
         let header = response.await?.header.unwrap_or_default();
         let last_revision = header.revision;
-        self.keyspace.state.mirror.until_published(last_revision).await;
+        self.keyspace.mirror().until_published(last_revision).await;
         // The source can no longer change, so this sync is final.
         self.sync_compactions().await?;
         self.sync_leases().await?;
@@ -379,7 +379,7 @@ impl Mirror {
     /// Aborts the cutover. Returns false if it has already completed.
     async fn abort(&self, cutover_id: u64) -> Result<bool, RequestError> {
         self.step(Step::Abort, cutover_id, 0).await?;
-        let record = self.keyspace.state.mirror.record().unwrap_or_default();
+        let record = self.keyspace.mirror().record().unwrap_or_default();
         let is_authoritative = record.stage() == Stage::Authoritative;
         // A different id means that this cutover's first step never took effect.
         if record.cutover_id == cutover_id && is_authoritative != record.is_rollback {
@@ -395,7 +395,7 @@ impl Mirror {
     /// Aborts a cutover whose leader is gone. Also disarms its alarm again, since a suspended leader may have raised
     /// it long after the abort.
     pub(crate) async fn abort_orphaned_cutover(&self) -> Result<(), RequestError> {
-        let record = self.keyspace.state.mirror.record().unwrap_or_default();
+        let record = self.keyspace.mirror().record().unwrap_or_default();
         let is_active = *self.active_cutover.lock() == Some(record.cutover_id);
         if record.cutover_id == 0 || is_active || record.stage() == Stage::Authoritative {
             return Ok(());

@@ -96,17 +96,17 @@ impl From<MirrorError> for IngestError {
 impl Mirror {
     /// Mirrors the source whenever it is authoritative and this member is the leader.
     pub(crate) async fn run(self: Arc<Self>) {
-        let replication = &self.keyspace.replication;
+        let replication = self.keyspace.replication();
         while !replication.is_stopping() {
             tokio::select! {
-                () = self.keyspace.state.mirror.until_mirroring() => self.run_while_mirroring().await,
+                () = self.keyspace.mirror().until_mirroring() => self.run_while_mirroring().await,
                 () = replication.stopped() => return,
             }
         }
     }
 
     async fn run_while_mirroring(&self) {
-        let replication = &self.keyspace.replication;
+        let replication = self.keyspace.replication();
         let mut status = replication.watch_status();
         let role = |status: &ConsensusStatus| {
             let is_leader = status.leader == Some(replication.member_id);
@@ -118,7 +118,7 @@ impl Mirror {
             tokio::select! {
                 () = self.lead(), if is_leader => {}
                 () = self.volunteer_as_leader(), if !is_leader => {}
-                () = self.keyspace.state.mirror.until_authoritative() => {}
+                () = self.keyspace.mirror().until_authoritative() => {}
                 () = replication.stopped() => return,
                 changed = status.wait_for(|status| role(status) != before) => if changed.is_err() { return },
             }
@@ -145,7 +145,7 @@ impl Mirror {
 
     async fn report(&self, error: &IngestError) {
         let problem = error.to_string();
-        let known = self.keyspace.state.mirror.stall();
+        let known = self.keyspace.mirror().stall();
         if known.is_some_and(|known| known.reason == problem) {
             return;
         }
@@ -166,9 +166,9 @@ impl Mirror {
 
     /// Volunteers to become leader while the mirror is stalled and this member can reach the source.
     async fn volunteer_as_leader(&self) {
-        let replication = &self.keyspace.replication;
+        let replication = self.keyspace.replication();
         while replication.sleep(TICK).await {
-            let stall = self.keyspace.state.mirror.stall();
+            let stall = self.keyspace.mirror().stall();
             let is_voter = replication.status().voters.contains(&replication.member_id);
             if stall.is_some_and(|stall| !stall.is_permanent)
                 && is_voter
@@ -184,8 +184,8 @@ impl Mirror {
 
     /// Waits for a volunteer, and transfers leadership to it if this member cannot reach the source.
     async fn transfer_to_volunteer(&self) {
-        let replication = &self.keyspace.replication;
-        let mut candidates = self.keyspace.state.mirror.candidates();
+        let replication = self.keyspace.replication();
+        let mut candidates = self.keyspace.mirror().candidates();
         while candidates.changed().await.is_ok() {
             let candidate = *candidates.borrow_and_update();
             if let Ok(Ok(_)) = tokio::time::timeout(TICK, self.check_source()).await {
@@ -209,8 +209,8 @@ impl Mirror {
         self.is_applying.store(false, Ordering::Relaxed);
         self.abort_orphaned_cutover().await?;
         // Apply everything that earlier leaders mirrored.
-        self.keyspace.replication.linearize().await?;
-        let stall = self.keyspace.state.mirror.stall();
+        self.keyspace.replication().linearize().await?;
+        let stall = self.keyspace.mirror().stall();
         if let Some(stall) = stall.filter(|stall| stall.is_permanent) {
             return Err(IngestError::Rejected(stall.reason));
         }
@@ -259,7 +259,7 @@ impl Mirror {
             let responses_received = self.responses_received.load(Ordering::Relaxed);
             let newest = self.check_source().await?;
             METRICS.mirror_source_revision.set(newest);
-            let published = self.keyspace.state.mirror.until_published(newest);
+            let published = self.keyspace.mirror().until_published(newest);
             let is_caught_up = tokio::time::timeout(LAG_MAX, published).await.is_ok();
             let has_progress =
                 responses_received != self.responses_received.load(Ordering::Relaxed);
@@ -286,7 +286,7 @@ impl Mirror {
             ticks.tick().await;
             self.sync_compactions().await?;
             self.sync_users().await?;
-            if self.keyspace.state.mirror.stage() == Some(Stage::CuttingOver) {
+            if self.keyspace.mirror().stage() == Some(Stage::CuttingOver) {
                 self.abort_orphaned_cutover().await?;
             }
             if tick_count % LEASE_SYNC_TICKS == 0 {
@@ -301,7 +301,7 @@ impl Mirror {
     async fn check_source(&self) -> Result<i64, IngestError> {
         let present = self.keyspace.reader().revision();
         let header = self.source.header().await?;
-        let record = self.keyspace.state.mirror.record();
+        let record = self.keyspace.mirror().record();
         let expected = match record.map_or(0, |record| record.source_cluster_id) {
             0 => self.keyspace.cluster_id(),
             id => id,
@@ -312,7 +312,7 @@ impl Mirror {
                 header.cluster_id
             )));
         }
-        if header.member_id == self.keyspace.replication.member_id {
+        if header.member_id == self.keyspace.replication().member_id {
             return Err(IngestError::WrongCluster("it is this one".to_owned()));
         }
         if header.revision < present {
@@ -482,7 +482,7 @@ impl Mirror {
 
     pub(crate) async fn sync_leases(&self) -> Result<(), IngestError> {
         // Read local leases first, so that one granted in between is not mistaken for a revoked one.
-        let local: HashSet<i64> = self.keyspace.state.leases.by_expiry().into_iter().collect();
+        let local: HashSet<i64> = self.keyspace.leases().by_expiry().into_iter().collect();
         let response: LeaseLeasesResponse =
             self.source.invoke(&rpc::LEASE_LEASES, &LeaseLeasesRequest {}).await?;
         let remote: HashSet<i64> = response.leases.iter().map(|lease| lease.id).collect();

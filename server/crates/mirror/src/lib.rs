@@ -104,17 +104,17 @@ impl Mirror {
     /// becomes leader or another endpoint fails.
     async fn stay_connected(self: Arc<Self>) {
         loop {
-            self.keyspace.state.mirror.until_mirroring().await;
+            self.keyspace.mirror().until_mirroring().await;
             self.source.connect_all().await;
-            if !self.keyspace.replication.sleep(CONNECT_INTERVAL).await {
+            if !self.keyspace.replication().sleep(CONNECT_INTERVAL).await {
                 return;
             }
         }
     }
 
     async fn check_for_stall(self: Arc<Self>) {
-        let tracker = &self.keyspace.state.mirror;
-        while self.keyspace.replication.sleep(HEALTH_CHECK_INTERVAL).await {
+        let tracker = self.keyspace.mirror();
+        while self.keyspace.replication().sleep(HEALTH_CHECK_INTERVAL).await {
             tracker.check_for_stall();
             self.source.avoid(&tracker.busy_endpoint());
         }
@@ -122,8 +122,8 @@ impl Mirror {
 
     /// Reports the writes that this member has forwarded, so that no member mistakes them for direct writes.
     async fn report_forwarded(self: Arc<Self>) {
-        let replication = &self.keyspace.replication;
-        let tracker = &self.keyspace.state.mirror;
+        let replication = self.keyspace.replication();
+        let tracker = self.keyspace.mirror();
         let mut unreported = Vec::new();
         while !replication.is_stopping() {
             replication.sleep(REPORT_INTERVAL).await;

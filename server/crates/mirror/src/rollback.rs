@@ -65,10 +65,10 @@ impl Mirror {
     /// After [`CutoverError::Unknown`] or [`CutoverError::Running`], poll the status for the outcome. After any other
     /// error, this cluster is still authoritative.
     pub async fn rollback(&self, pause_max: Duration) -> Result<CutoverResult, CutoverError> {
-        if !self.keyspace.replication.is_leader() {
+        if !self.keyspace.replication().is_leader() {
             return Err(CutoverError::NotLeader);
         }
-        if !self.keyspace.state.mirror.is_authoritative() {
+        if !self.keyspace.mirror().is_authoritative() {
             return Err(CutoverError::Rejected(self.authoritative_cluster()));
         }
         // A rollback keeps running after its client disconnects.
@@ -78,7 +78,7 @@ impl Mirror {
         let leases = Arc::clone(&replay.leases);
         let all = async {
             replay.catch_up().await.map_err(not_started)?;
-            if !self.keyspace.replication.is_leader() {
+            if !self.keyspace.replication().is_leader() {
                 return Err(CutoverError::NotLeader);
             }
             let cutover_id = new_cutover_id();
@@ -93,7 +93,7 @@ impl Mirror {
             let outcome = self.switch_authority(begin, pause_max, steps).await;
             if matches!(outcome, Err(CutoverError::Unknown(_))) {
                 // Writes are paused, and otherwise only a new leader would resume them, at the start of its term.
-                let replication = &self.keyspace.replication;
+                let replication = self.keyspace.replication();
                 while !replication.is_stopping()
                     && self.step(Step::Abort, cutover_id, 0).await.is_err()
                 {
@@ -130,7 +130,7 @@ impl<'a> Replay<'a> {
         let source = &mirror.source;
         let status: StatusResponse = source.invoke(&rpc::STATUS, &StatusRequest::default()).await?;
         let header = source.header().await?;
-        if status.is_mirroring || header.member_id == mirror.keyspace.replication.member_id {
+        if status.is_mirroring || header.member_id == mirror.keyspace.replication().member_id {
             return Err(rejected("--mirror-endpoints point to this cluster itself".to_owned()));
         }
         let alarms = mirror.alarms(AlarmAction::Get, 0, AlarmType::None).await?;
@@ -312,7 +312,7 @@ impl<'a> Replay<'a> {
     /// Grants and revokes leases until both clusters have the same. All revisions have been replayed, so revoking
     /// deletes no keys.
     async fn copy_leases(&self) -> Result<(), IngestError> {
-        let local = self.mirror.keyspace.state.leases.by_expiry();
+        let local = self.mirror.keyspace.leases().by_expiry();
         let local: HashSet<i64> = local.into_iter().collect();
         let remote = self.leases.lock().clone();
         let granted: Vec<i64> = local.difference(&remote).copied().collect();

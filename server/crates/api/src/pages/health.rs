@@ -53,14 +53,14 @@ impl Check {
 
 /// The alarms of all members.
 fn alarms(member: &Member) -> Vec<AlarmType> {
-    let raised = member.keyspace.state.alarms.list(0);
+    let raised = member.keyspace.alarms().list(0);
     raised.into_iter().map(|alarm| alarm.alarm()).collect()
 }
 
 /// Performs a serializable or linearizable read.
 async fn read(member: &Member, serializable: bool) -> Result<(), RequestError> {
     if !serializable {
-        if let Some(stall) = member.keyspace.state.mirror.stall() {
+        if let Some(stall) = member.keyspace.mirror().stall() {
             return Err(RequestError::Unavailable(stall.to_string()));
         }
         member.keyspace.linearize().await?;
