@@ -91,10 +91,10 @@ pub struct TlsFiles {
 }
 
 impl TlsFiles {
-    fn connector(&self) -> Result<TlsConnector, String> {
+    fn connector(&self) -> anyhow::Result<TlsConnector> {
         let authorities = Authorities::read(&self.authority)?;
         let client_key = certified_key(&self.certificate, &self.key)?;
-        let config = client_config(authorities, client_key).map_err(|error| error.to_string())?;
+        let config = client_config(authorities, client_key)?;
         Ok(TlsConnector::from(Arc::new(config)))
     }
 }

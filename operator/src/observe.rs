@@ -140,6 +140,7 @@ pub(crate) async fn observe(
         .collect();
 
     let template = member_template(cluster).and_then(|text| Ok((text, template_hash(cluster)?)));
+    let template = template.map_err(|error| error.to_string());
     let (template_text, desired_template_hash) = template.clone().unwrap_or_default();
     for member in &mut members {
         member.lacks_config =

@@ -1,5 +1,7 @@
 //! Durations in Go's format, such as `1h30m` or `300ms`, as used in etcd's flags, files and responses.
 
+use crate::go_numbers::ParseError;
+
 const NANOSECOND: i128 = 1;
 const MICROSECOND: i128 = 1_000;
 const MILLISECOND: i128 = 1_000_000;
@@ -12,8 +14,7 @@ const HOUR: i128 = 60 * MINUTE;
 /// # Errors
 ///
 /// `parse error` for any invalid input, as in Go's flag package.
-pub fn parse_duration(text: &str) -> Result<i64, String> {
-    let error = || "parse error".to_owned();
+pub fn parse_duration(text: &str) -> Result<i64, ParseError> {
     let (negative, mut rest) = match text.as_bytes().first() {
         Some(b'-') => (true, &text[1..]),
         Some(b'+') => (false, &text[1..]),
@@ -23,7 +24,7 @@ pub fn parse_duration(text: &str) -> Result<i64, String> {
         return Ok(0);
     }
     if rest.is_empty() {
-        return Err(error());
+        return Err(ParseError::Syntax);
     }
     let mut total: i128 = 0;
     while !rest.is_empty() {
@@ -31,7 +32,7 @@ pub fn parse_duration(text: &str) -> Result<i64, String> {
         let (number, after) = rest.split_at(end);
         let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
         if (whole.is_empty() && fraction.is_empty()) || fraction.contains('.') {
-            return Err(error());
+            return Err(ParseError::Syntax);
         }
         let end = after.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(after.len());
         let (unit, next) = after.split_at(end);
@@ -42,13 +43,14 @@ pub fn parse_duration(text: &str) -> Result<i64, String> {
             "s" => SECOND,
             "m" => MINUTE,
             "h" => HOUR,
-            _ => return Err(error()),
+            _ => return Err(ParseError::Syntax),
         };
         // Eighteen digits of a whole number of hours already overflow; more would overflow i128.
         if whole.len() > 18 {
-            return Err(error());
+            return Err(ParseError::Syntax);
         }
-        let whole: i128 = if whole.is_empty() { 0 } else { whole.parse().map_err(|_| error())? };
+        let whole: i128 =
+            if whole.is_empty() { 0 } else { whole.parse().map_err(|_| ParseError::Syntax)? };
         total += whole * unit;
         let mut scale = unit;
         for digit in fraction.bytes().take(18) {
@@ -57,7 +59,7 @@ pub fn parse_duration(text: &str) -> Result<i64, String> {
         }
         rest = next;
     }
-    i64::try_from(if negative { -total } else { total }).map_err(|_| error())
+    i64::try_from(if negative { -total } else { total }).map_err(|_| ParseError::Syntax)
 }
 
 /// Go's `time.Duration.String`.

@@ -1,15 +1,25 @@
 //! Booleans and integers, parsed as by Go's flag package.
 
+/// An invalid number, boolean or duration, with the texts of Go's flag package.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum ParseError {
+    #[error("parse error")]
+    Syntax,
+    #[error("value out of range")]
+    Range,
+}
+
 /// Go's `strconv.ParseBool`.
 ///
 /// # Errors
 ///
 /// `parse error` for any invalid input, as in Go's flag package.
-pub fn parse_boolean(text: &str) -> Result<bool, String> {
+pub fn parse_boolean(text: &str) -> Result<bool, ParseError> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
-        _ => Err("parse error".to_owned()),
+        _ => Err(ParseError::Syntax),
     }
 }
 
@@ -18,7 +28,7 @@ pub fn parse_boolean(text: &str) -> Result<bool, String> {
 /// # Errors
 ///
 /// `parse error`, or `value out of range`.
-pub fn parse_unsigned(text: &str) -> Result<u64, String> {
+pub fn parse_unsigned(text: &str) -> Result<u64, ParseError> {
     let lower = text.to_ascii_lowercase();
     let (digits, radix) = match lower.as_str() {
         number if number.starts_with("0x") => (&number[2..], 16),
@@ -34,10 +44,9 @@ pub fn parse_unsigned(text: &str) -> Result<u64, String> {
     let is_number =
         |part: &str| !part.is_empty() && part.chars().all(|digit| digit.is_digit(radix));
     if !digits.split('_').all(is_number) {
-        return Err("parse error".to_owned());
+        return Err(ParseError::Syntax);
     }
-    u64::from_str_radix(&digits.replace('_', ""), radix)
-        .map_err(|_| "value out of range".to_owned())
+    u64::from_str_radix(&digits.replace('_', ""), radix).map_err(|_| ParseError::Range)
 }
 
 /// Go's `strconv.ParseInt(text, 0, 64)`: as [`parse_unsigned`], with a sign.
@@ -45,14 +54,14 @@ pub fn parse_unsigned(text: &str) -> Result<u64, String> {
 /// # Errors
 ///
 /// `parse error`, or `value out of range`.
-pub fn parse_signed(text: &str) -> Result<i64, String> {
+pub fn parse_signed(text: &str) -> Result<i64, ParseError> {
     let (sign, digits) = match text.as_bytes().first() {
         Some(b'-') => (-1, &text[1..]),
         Some(b'+') => (1, &text[1..]),
         _ => (1, text),
     };
     let number = sign * i128::from(parse_unsigned(digits)?);
-    i64::try_from(number).map_err(|_| "value out of range".to_owned())
+    i64::try_from(number).map_err(|_| ParseError::Range)
 }
 
 #[cfg(test)]

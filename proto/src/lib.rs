@@ -25,7 +25,7 @@ pub mod storage_status;
 pub mod version;
 
 pub use go_duration::{format_duration, parse_duration};
-pub use go_numbers::{parse_boolean, parse_signed, parse_unsigned};
+pub use go_numbers::{ParseError, parse_boolean, parse_signed, parse_unsigned};
 pub use human_bytes::human_bytes;
 pub use keep_alive::ping_interval;
 pub use request_error::RequestError;

@@ -437,6 +437,23 @@ fn production_lines<'a>(
 }
 
 #[test]
+fn libraries_have_typed_errors() {
+    let mut problems = Vec::new();
+    for dir in ["proto", "server/crates", "operator/crates"] {
+        for path in files_with_extension(dir, "rs") {
+            let text = read(&path).replace("pub async fn ", "pub fn ");
+            let signatures =
+                text.split("pub fn ").skip(1).filter_map(|rest| rest.split('{').next());
+            let results = signatures.filter_map(|signature| signature.split_once("Result<"));
+            for (name, _) in results.filter(|(_, result)| result.ends_with(", String> ")) {
+                problems.push(format!("{}: {name}", path.display()));
+            }
+        }
+    }
+    assert_none(&problems, "A public function must return an error type, not a String:");
+}
+
+#[test]
 fn every_crate_inherits_the_workspace_lints() {
     let problems: Vec<_> = files_below("")
         .into_iter()

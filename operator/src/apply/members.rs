@@ -47,8 +47,7 @@ impl Applier<'_> {
         {
             apply(client, &claim(self.cluster, name)).await?;
         }
-        let set = stateful_set(self.cluster, name, phase.as_str(), 1, restore)
-            .map_err(|message| anyhow!(message))?;
+        let set = stateful_set(self.cluster, name, phase.as_str(), 1, restore)?;
         apply(client, &set).await?;
         Ok(())
     }
@@ -103,8 +102,7 @@ impl Applier<'_> {
             .await?;
         }
         let replicas = member.desired_replicas;
-        let set = stateful_set(self.cluster, name, member.phase.as_str(), replicas, restore)
-            .map_err(|message| anyhow!(message))?;
+        let set = stateful_set(self.cluster, name, member.phase.as_str(), replicas, restore)?;
         apply(client, &set).await?;
         Ok(())
     }
@@ -116,7 +114,7 @@ impl Applier<'_> {
         // revert it.
         self.annotate(name, string_map([(names::PHASE_ANNOTATION, phase)])).await?;
         apply(client, &config_map(self.cluster, name, &MemberStart::ForceNewCluster)).await?;
-        let mut set = stateful_set(self.cluster, name, phase, 1, None).map_err(|m| anyhow!(m))?;
+        let mut set = stateful_set(self.cluster, name, phase, 1, None)?;
         // Use a different hash, so that the member restarts now, and again later without the flag.
         set_template_hash(&mut set, FORCED_TEMPLATE_HASH);
         apply(client, &set).await?;
@@ -128,7 +126,7 @@ impl Applier<'_> {
         let start = MemberStart::ResetRootPassword;
         apply(client, &config_map(self.cluster, name, &start)).await?;
         let phase = MemberPhase::Running.as_str();
-        let mut set = stateful_set(self.cluster, name, phase, 1, None).map_err(|m| anyhow!(m))?;
+        let mut set = stateful_set(self.cluster, name, phase, 1, None)?;
         mount_root_password(self.cluster, &mut set);
         let version = &self.observed.observation.root_secret_version;
         set_template_hash(&mut set, &format!("{PASSWORD_HASH_PREFIX}{version}"));

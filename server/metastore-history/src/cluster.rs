@@ -116,7 +116,7 @@ impl Cluster {
         endpoints: &[String],
         options: metastore_client::DialOptions,
     ) -> anyhow::Result<Self> {
-        Ok(Self(metastore_client::Cluster::new(endpoints, options).map_err(anyhow::Error::msg)?))
+        Ok(Self(metastore_client::Cluster::new(endpoints, options)?))
     }
 
     pub async fn call<A: Message + Default>(

@@ -146,7 +146,8 @@ async fn discover(
     cluster: &InitialCluster,
 ) -> Result<Vec<SeedMember>, BootstrapError> {
     let discovered = registry::join(discovery, local_id, &cluster.to_string()).await?;
-    let cluster = InitialCluster::parse(&discovered).map_err(BootstrapError::Configuration)?;
+    let cluster = InitialCluster::parse(&discovered)
+        .map_err(|error| BootstrapError::Configuration(error.to_string()))?;
     if cluster.has_duplicate_url() {
         return Err(BootstrapError::Configuration(format!(
             "discovery cluster {cluster} has duplicate url"
@@ -275,7 +276,7 @@ fn name_of<'a>(
         .iter()
         .map(|url| ListenUrl::parse(url))
         .collect::<Result<Vec<_>, _>>()
-        .map_err(BootstrapError::Configuration)?;
+        .map_err(|error| BootstrapError::Configuration(error.to_string()))?;
     urls.sort_by_cached_key(ToString::to_string);
     if let Some((name, _)) = configured.members.iter().find(|(_, configured)| **configured == urls)
     {
@@ -285,7 +286,7 @@ fn name_of<'a>(
     for (name, configured) in &configured.members {
         match same_addresses(&urls, configured) {
             Ok(()) => return Ok(name),
-            Err(difference) => reason = difference,
+            Err(difference) => reason = difference.to_string(),
         }
     }
     Err(BootstrapError::Configuration(format!(
@@ -436,7 +437,7 @@ async fn fetch(
     peer_url: &str,
     path: &str,
 ) -> Result<(StatusCode, HeaderMap, Bytes), String> {
-    let url = ListenUrl::parse(peer_url)?;
+    let url = ListenUrl::parse(peer_url).map_err(|error| error.to_string())?;
     let host = if url.is_unix() { "localhost" } else { url.authority() };
     let request = Request::get(path)
         .header(header::HOST, host)

@@ -69,7 +69,7 @@ fn generate(
         );
     }
     let directory =
-        std::path::absolute(directory).map_err(|error| TlsError::from(error.to_string()))?;
+        std::path::absolute(directory).map_err(|error| TlsError::Settings(error.to_string()))?;
     let generated = tls::generate(&directory, hosts, years)?;
     settings.use_generated(&generated.cert_file, &generated.key_file);
     Ok(())
@@ -127,7 +127,7 @@ pub fn bind_peers(config: &Config) -> Result<Vec<PeerSocket>, RunError> {
         warn_if_plaintext(url, settings, "HTTP", "peer-url");
         let address = Address::of(url)?;
         if url.scheme.is_secure() && tls.is_none() {
-            return Err(TlsError::from(format!(
+            return Err(TlsError::Settings(format!(
                 "cannot listen on TLS for {address}: KeyFile and CertFile are not presented"
             ))
             .into());
@@ -180,7 +180,7 @@ pub fn bind_clients(config: &Config) -> Result<Vec<ClientSocket>, RunError> {
     for url in config.listen_client_urls.iter().chain(&config.listen_client_http_urls) {
         warn_if_plaintext(url, settings, "http or unix", "client-url");
     }
-    let plans = plan(config).map_err(TlsError::from)?;
+    let plans = plan(config).map_err(TlsError::Settings)?;
     log_tls("client", config, settings);
     plans
         .into_iter()

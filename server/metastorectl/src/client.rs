@@ -127,7 +127,7 @@ impl ClientOptions {
     /// Creates the channel without connecting.
     fn cluster(&self) -> Result<Cluster, Failure> {
         let tls = self.tls.as_ref().map(ClientTls::open).transpose();
-        let tls = tls.map_err(|error| Failure::arguments(error.to_string()))?;
+        let tls = tls.map_err(Failure::arguments)?;
         let dial = DialOptions {
             tls: tls.map(|tls| tls.expecting(self.server_name.clone())),
             ..self.dial.clone()

@@ -56,8 +56,8 @@ pub fn most_similar<'a>(name: &str, candidates: impl Iterator<Item = &'a str>) -
 
 impl Failure {
     /// Creates a failure with this exit code.
-    pub fn new(code: ExitCode, message: impl Into<String>) -> Self {
-        Self { code: code as u8, message: message.into(), hint: None }
+    pub fn new(code: ExitCode, message: impl ToString) -> Self {
+        Self { code: code as u8, message: message.to_string(), hint: None }
     }
 
     /// Sets the hint that is printed after the message.
@@ -78,12 +78,12 @@ impl Failure {
     }
 
     /// Creates a failure with exit code 1.
-    pub fn error(message: impl Into<String>) -> Self {
+    pub fn error(message: impl ToString) -> Self {
         Self::new(ExitCode::Error, message)
     }
 
     /// Creates a failure for invalid arguments.
-    pub fn arguments(message: impl Into<String>) -> Self {
+    pub fn arguments(message: impl ToString) -> Self {
         Self::new(ExitCode::BadArguments, message)
     }
 

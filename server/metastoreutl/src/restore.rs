@@ -78,7 +78,8 @@ fn with_root_password(file: &Path) -> Result<RestoredAuth, Failure> {
         text: format!("--root-password-file {reason}"),
         status: EXIT_ERROR,
     };
-    let password = metastore_options::read_password(file).map_err(failure)?;
+    let password =
+        metastore_options::read_password(file).map_err(|error| failure(error.to_string()))?;
     let hash = password::hash(&password, BcryptCost::default(), rand::random())
         .map_err(|error| failure(error.to_string()))?;
     Ok(RestoredAuth::On { root_password_hash: hash })
@@ -153,7 +154,8 @@ impl Restored {
         let failure = |text: String| Failure { text, status: EXIT_ERROR };
         let revision_bump = i64::try_from(arguments.bump_revision)
             .map_err(|_| Failure::bad_arguments("--bump-revision is too large"))?;
-        let cluster = InitialCluster::parse(&arguments.initial_cluster).map_err(failure)?;
+        let cluster = InitialCluster::parse(&arguments.initial_cluster)
+            .map_err(|error| failure(error.to_string()))?;
         let token = &arguments.initial_cluster_token;
         let name = &arguments.name;
         let Some(local_urls) = cluster.members.get(name) else {
@@ -169,7 +171,7 @@ impl Restored {
                 .collect::<Vec<_>>()
                 .join(","),
         )
-        .map_err(failure)?;
+        .map_err(|error| failure(error.to_string()))?;
         if advertised.members.get(name) != Some(local_urls) {
             return Err(failure(format!(
                 "--initial-cluster has different URLs for {name:?} than \

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use metastore_network::dial;
-use metastore_network::dns::client_endpoints;
+use metastore_network::dns::{DnsError, client_endpoints};
 use metastore_network::tls::{ClientTls, TlsSettings};
 
 /// Timeout for an endpoint's TLS handshake, as in etcd.
@@ -27,7 +27,7 @@ impl ClientRecords<'_> {
     ///
     /// # Errors
     /// If the domain has no SRV records.
-    pub async fn find(&self) -> Result<Vec<String>, String> {
+    pub async fn find(&self) -> Result<Vec<String>, DnsError> {
         if self.domain.is_empty() {
             return Ok(Vec::new());
         }

@@ -65,10 +65,10 @@ struct Options {
     retry_delay: Duration,
 }
 
-fn parse_delay(text: &str) -> Result<Duration, String> {
+fn parse_delay(text: &str) -> anyhow::Result<Duration> {
     let nanoseconds = u64::try_from(parse_duration(text)?);
     match nanoseconds.map(Duration::from_nanos) {
-        Ok(Duration::ZERO) | Err(_) => Err("the delay must be positive".to_owned()),
+        Ok(Duration::ZERO) | Err(_) => anyhow::bail!("the delay must be positive"),
         Ok(delay) => Ok(delay),
     }
 }

@@ -78,8 +78,8 @@ pub fn decide_schedule(
     };
     let cron_schedule = match Schedule::parse(&spec.schedule, &spec.time_zone) {
         Ok(cron_schedule) => cron_schedule,
-        Err(message) => {
-            report(Readiness::stalled(reasons::INVALID_SPEC, message), &mut status);
+        Err(error) => {
+            report(Readiness::stalled(reasons::INVALID_SPEC, error.to_string()), &mut status);
             status.next_schedule_time = None;
             return ScheduleDecision {
                 new_backup: None,

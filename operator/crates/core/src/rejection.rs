@@ -30,9 +30,9 @@ pub(crate) fn rejection(spec: &ClusterSpec, observed: &Observation) -> Option<(S
         return reject(reasons::CERT_MANAGER_MISSING, message.into());
     }
     if let Some(window) = &spec.maintenance.window
-        && let Err(message) = Schedule::parse(&window.schedule, &window.time_zone)
+        && let Err(error) = Schedule::parse(&window.schedule, &window.time_zone)
     {
-        return reject(reasons::INVALID_SPEC, message);
+        return reject(reasons::INVALID_SPEC, error.to_string());
     }
     let secret = spec.auth.root_secret_ref.as_ref();
     if let Some(secret) = secret.filter(|_| spec.auth.enabled && !observed.has_root_password) {

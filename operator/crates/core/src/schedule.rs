@@ -7,6 +7,16 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use metastore_operator_api::MaintenanceWindow;
 
+/// An invalid schedule.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum ScheduleError {
+    #[error("the schedule {0:?} is not valid: {1}")]
+    Expression(String, croner::errors::CronError),
+    #[error("there is no time zone {0:?}")]
+    TimeZone(String),
+}
+
 /// A cron expression with its time zone.
 #[derive(Clone, Debug)]
 pub struct Schedule {
@@ -20,11 +30,11 @@ impl Schedule {
     /// # Errors
     ///
     /// Returns a message for the user if the expression is invalid or the time zone is unknown.
-    pub fn parse(expression: &str, time_zone: &str) -> Result<Self, String> {
+    pub fn parse(expression: &str, time_zone: &str) -> Result<Self, ScheduleError> {
         let cron = Cron::from_str(expression)
-            .map_err(|error| format!("the schedule {expression:?} is not valid: {error}"))?;
+            .map_err(|error| ScheduleError::Expression(expression.to_owned(), error))?;
         let time_zone =
-            TimeZone::get(time_zone).map_err(|_| format!("there is no time zone {time_zone:?}"))?;
+            TimeZone::get(time_zone).map_err(|_| ScheduleError::TimeZone(time_zone.to_owned()))?;
         Ok(Self { cron, time_zone })
     }
 
@@ -96,7 +106,8 @@ mod tests {
 
     #[test]
     fn errors_name_the_invalid_value() {
-        assert!(Schedule::parse("61 * * * *", "UTC").unwrap_err().contains("61 * * * *"));
-        assert!(Schedule::parse("* * * * *", "Mars/Base").unwrap_err().contains("Mars/Base"));
+        let error = |text, zone| Schedule::parse(text, zone).unwrap_err().to_string();
+        assert!(error("61 * * * *", "UTC").contains("61 * * * *"));
+        assert!(error("* * * * *", "Mars/Base").contains("Mars/Base"));
     }
 }

@@ -22,8 +22,8 @@ pub use context::{Capabilities, Cluster, Platform, TlsSecrets};
 pub use history::{history_objects, history_secrets, history_test_restore};
 pub use jobs::{JobBuilder, JobOwner};
 pub use member::{
-    SeedRestore, claim, config_map, member_template, mount_root_password, set_template_hash,
-    stateful_set, template_hash,
+    InvalidOverlay, SeedRestore, claim, config_map, member_template, mount_root_password,
+    set_template_hash, stateful_set, template_hash,
 };
 pub use monitoring::has_pod_monitor;
 pub use parts::{StringMap, annotate, storage_request, string_map, to_json};

@@ -24,6 +24,11 @@ use crate::parts::{
 };
 use crate::pod::{Access, container_security, pod_metadata, pod_security, pull_policy};
 
+/// The error for a `spec.podOverlay` that does not match Kubernetes' schema.
+#[derive(Debug, thiserror::Error)]
+#[error("spec.podOverlay is not a valid Pod template: {0}")]
+pub struct InvalidOverlay(serde_json::Error);
+
 /// The server normally exits much sooner. A leader first transfers its leadership.
 const TERMINATION_GRACE_SECONDS: i64 = 60;
 
@@ -54,7 +59,7 @@ pub fn stateful_set(
     phase: &str,
     replicas: i32,
     restore: Option<&SeedRestore>,
-) -> Result<StatefulSet, String> {
+) -> Result<StatefulSet, InvalidOverlay> {
     let mut hash = template_hash(cluster)?;
     if restore.is_some() {
         // A different hash makes the member restart once more, dropping the backup's volume and credentials.
@@ -106,7 +111,7 @@ fn member_metadata(cluster: &Cluster<'_>, member: &str) -> ObjectMeta {
 /// # Errors
 ///
 /// Returns a message for the user if `spec.podOverlay` is not a valid Pod template.
-pub fn member_template(cluster: &Cluster<'_>) -> Result<String, String> {
+pub fn member_template(cluster: &Cluster<'_>) -> Result<String, InvalidOverlay> {
     let mut config = member_config(cluster, MEMBER);
     config.remove(QUOTA);
     Ok(json!({"pod": member_pod(cluster, MEMBER)?, "config": config}).to_string())
@@ -117,14 +122,14 @@ pub fn member_template(cluster: &Cluster<'_>) -> Result<String, String> {
 /// # Errors
 ///
 /// Returns a message for the user if `spec.podOverlay` is not a valid Pod template.
-pub fn template_hash(cluster: &Cluster<'_>) -> Result<String, String> {
+pub fn template_hash(cluster: &Cluster<'_>) -> Result<String, InvalidOverlay> {
     let template = member_template(cluster)?;
     let digest = Sha256::digest(format!("{template}\n{}", cluster.quota_bytes()).as_bytes());
     let digits = digest.iter().take(8).map(|byte| format!("{byte:02x}"));
     Ok(digits.collect())
 }
 
-fn member_pod(cluster: &Cluster<'_>, member: &str) -> Result<PodTemplateSpec, String> {
+fn member_pod(cluster: &Cluster<'_>, member: &str) -> Result<PodTemplateSpec, InvalidOverlay> {
     match cluster.recorded_template("pod", member) {
         Some(pod) => Ok(pod),
         None => pod_template(cluster, member),
@@ -132,7 +137,7 @@ fn member_pod(cluster: &Cluster<'_>, member: &str) -> Result<PodTemplateSpec, St
 }
 
 /// Renders a member's Pod template from the spec.
-fn pod_template(cluster: &Cluster<'_>, member: &str) -> Result<PodTemplateSpec, String> {
+fn pod_template(cluster: &Cluster<'_>, member: &str) -> Result<PodTemplateSpec, InvalidOverlay> {
     let pods = &cluster.spec.pods;
     let own_labels = cluster.member_labels(member);
     let mut template = PodTemplateSpec {
@@ -141,10 +146,7 @@ fn pod_template(cluster: &Cluster<'_>, member: &str) -> Result<PodTemplateSpec, 
     };
     if let Some(overlay) = &cluster.spec.pod_overlay {
         let overlay = serde_json::from_value(overlay.clone());
-        template
-            .merge_from(overlay.map_err(|error| {
-                format!("spec.podOverlay is not a valid Pod template: {error}")
-            })?);
+        template.merge_from(overlay.map_err(InvalidOverlay)?);
         // An overlay cannot change the labels by which the operator finds Pods.
         template.metadata.get_or_insert_default().labels.get_or_insert_default().extend(own_labels);
     }

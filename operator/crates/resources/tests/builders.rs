@@ -94,7 +94,7 @@ fn stateful_set(
     phase: &str,
     replicas: i32,
     restore: Option<&SeedRestore>,
-) -> Result<Value, String> {
+) -> Result<Value, metastore_operator_resources::InvalidOverlay> {
     metastore_operator_resources::stateful_set(cluster, member, phase, replicas, restore)
         .map(to_json)
 }
@@ -537,7 +537,7 @@ fn members_can_be_rendered_from_a_recorded_template() {
 fn invalid_overlay_is_rejected_with_a_message() {
     let spec = spec(json!({"podOverlay": {"spec": {"containers": "many"}}}));
     let error = with_cluster(&spec, |cluster| template_hash(cluster).unwrap_err());
-    assert!(error.contains("podOverlay"), "{error}");
+    assert!(error.to_string().contains("podOverlay"), "{error}");
 }
 
 #[test]
@@ -606,7 +606,10 @@ fn each_store_type_maps_to_an_archive_location() {
 fn archiver_restarts_no_member_hibernates_and_is_removed_with_its_field() {
     let without = spec(json!({"hibernated": true}));
     let kept = with_history(without.clone(), json!({"gcs": {"bucket": "b"}}));
-    assert_eq!(with_cluster(&kept, template_hash), with_cluster(&without, template_hash));
+    assert_eq!(
+        with_cluster(&kept, template_hash).unwrap(),
+        with_cluster(&without, template_hash).unwrap()
+    );
     let objects = with_cluster(&kept, |cluster| history_objects(cluster, false, ""));
     assert_eq!(objects[0]["spec"]["replicas"], 0);
     for (spec, expected) in [(kept, 0), (without, objects.len())] {

@@ -7,6 +7,7 @@ use x509_parser::asn1_rs::{Any, FromDer as _};
 use x509_parser::extensions::{ParsedExtension, X509Extension};
 use x509_parser::prelude::{X509Certificate, X509Version};
 
+use crate::error::{ParseError, malformed};
 use crate::names::{Name, Subtrees, address};
 use crate::signatures::{PublicKey, Signature};
 
@@ -73,20 +74,19 @@ impl Certificate {
     ///
     /// # Errors
     /// With an `x509:` message, if it is malformed.
-    pub fn read(der: &[u8]) -> Result<Self, String> {
-        let malformed = |error: &dyn std::fmt::Display| format!("x509: {error}");
-        let (rest, parsed) = X509Certificate::from_der(der).map_err(|error| malformed(&error))?;
+    pub fn read(der: &[u8]) -> Result<Self, ParseError> {
+        let (rest, parsed) = X509Certificate::from_der(der).map_err(malformed)?;
         if !rest.is_empty() {
-            return Err(malformed(&"trailing data"));
+            return Err(malformed("trailing data"));
         }
         if parsed.signature != parsed.signature_algorithm {
-            return Err(malformed(&"inner and outer signature algorithm identifiers don't match"));
+            return Err(malformed("inner and outer signature algorithm identifiers don't match"));
         }
         if parsed.raw_serial().first().is_some_and(|first| *first >= 0x80) {
-            return Err(malformed(&"negative serial number"));
+            return Err(malformed("negative serial number"));
         }
         let algorithm_at = |sequence, position| {
-            element(sequence, position).ok_or_else(|| malformed(&"malformed algorithm identifier"))
+            element(sequence, position).ok_or_else(|| malformed("malformed algorithm identifier"))
         };
         let mut certificate = Self {
             subject: truncated(parsed.subject()),
@@ -124,7 +124,7 @@ impl Certificate {
             subtrees: None,
             unsupported: None,
         };
-        let extensions = parsed.extensions_map().map_err(|error| malformed(&error))?;
+        let extensions = parsed.extensions_map().map_err(malformed)?;
         for extension in extensions.values() {
             certificate.apply_extension(extension)?;
         }
@@ -132,7 +132,7 @@ impl Certificate {
     }
 
     /// Applies an extension.
-    fn apply_extension(&mut self, extension: &X509Extension<'_>) -> Result<(), String> {
+    fn apply_extension(&mut self, extension: &X509Extension<'_>) -> Result<(), ParseError> {
         let is_handled = match extension.parsed_extension() {
             ParsedExtension::BasicConstraints(constraints) => {
                 self.is_ca = Some(constraints.ca);
@@ -152,7 +152,10 @@ impl Certificate {
                 if let Some(Name::Ip(bytes)) =
                     self.names.iter().find(|name| name.is_invalid_address())
                 {
-                    return Err(format!("x509: cannot parse IP address of length {}", bytes.len()));
+                    return Err(malformed(format!(
+                        "cannot parse IP address of length {}",
+                        bytes.len()
+                    )));
                 }
                 !self.names.is_empty()
             }
@@ -182,7 +185,7 @@ impl Certificate {
             ParsedExtension::ParseError { error }
                 if RESTRICTING_EXTENSIONS.contains(&extension.oid.as_bytes()) =>
             {
-                return Err(format!("x509: invalid extension {}: {error}", extension.oid));
+                return Err(malformed(format!("invalid extension {}: {error}", extension.oid)));
             }
             _ => false,
         };
@@ -260,7 +263,7 @@ mod tests {
 
     use super::*;
 
-    fn read_with(extension: CustomExtension) -> Result<Certificate, String> {
+    fn read_with(extension: CustomExtension) -> Result<Certificate, ParseError> {
         let mut params = CertificateParams::default();
         params.custom_extensions.push(extension);
         Certificate::read(params.self_signed(&KeyPair::generate().unwrap()).unwrap().der())
@@ -280,6 +283,6 @@ mod tests {
     fn an_error_does_not_quote_a_malformed_address() {
         let names = [&[0x30, 102, 0x87, 100][..], &[0xff; 100]].concat();
         let error = read_with(CustomExtension::from_oid_content(&[2, 5, 29, 17], names));
-        assert_eq!(error.unwrap_err(), "x509: cannot parse IP address of length 100");
+        assert_eq!(error.unwrap_err().to_string(), "x509: cannot parse IP address of length 100");
     }
 }

@@ -1,9 +1,34 @@
-//! The certificate verification error.
+//! Errors of parsing and verification.
 
 use std::fmt;
 
+/// Why a certificate or a key cannot be read, with Go's texts.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum ParseError {
+    #[error("x509: {0}")]
+    Malformed(String),
+    #[error("no certificate authority can be used: the file contains none")]
+    NoAuthority,
+    #[error("tls: failed to find any PEM data in certificate input")]
+    NoCertificate,
+    #[error("tls: failed to find any PEM data in key input")]
+    NoKey,
+    #[error("tls: failed to parse certificate: {0}")]
+    Certificate(String),
+    #[error("tls: failed to parse private key: {0}")]
+    Key(String),
+    #[error("tls: private key does not match public key")]
+    KeyMismatch,
+}
+
+pub(crate) fn malformed(reason: impl fmt::Display) -> ParseError {
+    ParseError::Malformed(reason.to_string())
+}
+
 /// Why a certificate is rejected. The texts start like Go's, because people and scripts search for them.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("x509: {0}")]
 pub enum VerifyError {
     /// It has expired, or is not valid yet.
     Expired(String),
@@ -14,16 +39,10 @@ pub enum VerifyError {
 }
 
 impl VerifyError {
-    pub(crate) fn unreadable(error: String) -> Self {
-        Self::Invalid(error.trim_start_matches("x509: ").to_owned())
+    pub(crate) fn unreadable(error: ParseError) -> Self {
+        Self::Invalid(match error {
+            ParseError::Malformed(reason) => reason,
+            other => other.to_string(),
+        })
     }
 }
-
-impl fmt::Display for VerifyError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (Self::Expired(text) | Self::UnknownAuthority(text) | Self::Invalid(text)) = self;
-        write!(formatter, "x509: {text}")
-    }
-}
-
-impl std::error::Error for VerifyError {}

@@ -10,6 +10,7 @@ use x509_parser::pem::parse_x509_pem;
 use x509_parser::x509::SubjectPublicKeyInfo;
 
 use crate::certificate::element;
+use crate::error::{ParseError, malformed};
 use crate::{Certificate, PublicKey, rare_keys};
 
 impl PublicKey {
@@ -17,15 +18,15 @@ impl PublicKey {
     ///
     /// # Errors
     /// If the block is malformed or of another type.
-    pub fn from_pem(file: &[u8]) -> Result<Self, String> {
-        let (_, block) = parse_x509_pem(file).map_err(|error| format!("x509: {error}"))?;
+    pub fn from_pem(file: &[u8]) -> Result<Self, ParseError> {
+        let (_, block) = parse_x509_pem(file).map_err(malformed)?;
         match block.label.as_str() {
             "CERTIFICATE" => Certificate::read(&block.contents).map(|certificate| certificate.key),
             "PUBLIC KEY" => Self::from_der(&block.contents),
             "RSA PUBLIC KEY" => {
                 Ok(Self { algorithm: alg_id::RSA_ENCRYPTION.to_vec(), bits: block.contents })
             }
-            label => Err(format!("x509: a block {label:?} holds no public key")),
+            label => Err(malformed(format!("a block {label:?} holds no public key"))),
         }
     }
 
@@ -33,11 +34,11 @@ impl PublicKey {
     ///
     /// # Errors
     /// If it is malformed.
-    pub fn from_der(der: &[u8]) -> Result<Self, String> {
-        let (_, key) =
-            SubjectPublicKeyInfo::from_der(der).map_err(|error| format!("x509: {error}"))?;
+    pub fn from_der(der: &[u8]) -> Result<Self, ParseError> {
+        let (_, key) = SubjectPublicKeyInfo::from_der(der).map_err(malformed)?;
         Ok(Self {
-            algorithm: element(key.raw, 0).ok_or("x509: malformed algorithm identifier")?,
+            algorithm: element(key.raw, 0)
+                .ok_or_else(|| malformed("malformed algorithm identifier"))?,
             bits: key.subject_public_key.data.to_vec(),
         })
     }
@@ -47,32 +48,30 @@ impl PublicKey {
 ///
 /// # Errors
 /// With Go's text, if the key is missing, malformed or of an unsupported type.
-pub fn signing_key(pem: &[u8]) -> Result<Arc<dyn SigningKey>, String> {
+pub fn signing_key(pem: &[u8]) -> Result<Arc<dyn SigningKey>, ParseError> {
     let key = PrivateKeyDer::from_pem_slice(pem).map_err(|error| match error {
-        pem::Error::NoItemsFound => "tls: failed to find any PEM data in key input".to_owned(),
-        other => format!("tls: failed to parse private key: {other}"),
+        pem::Error::NoItemsFound => ParseError::NoKey,
+        other => ParseError::Key(other.to_string()),
     })?;
     rustls::crypto::ring::sign::any_supported_type(&key)
         .ok()
         .or_else(|| rare_keys::read(&key))
-        .ok_or_else(|| {
-            format!("tls: failed to parse private key: it is neither {}", rare_keys::KINDS)
-        })
+        .ok_or_else(|| ParseError::Key(format!("it is neither {}", rare_keys::KINDS)))
 }
 
 /// Parses a PEM certificate chain and its private key.
 ///
 /// # Errors
 /// With Go's text, if either is malformed or they do not match.
-pub fn certified_key(certificates: &[u8], key: &[u8]) -> Result<CertifiedKey, String> {
+pub fn certified_key(certificates: &[u8], key: &[u8]) -> Result<CertifiedKey, ParseError> {
     let chain: Vec<CertificateDer<'static>> = CertificateDer::pem_slice_iter(certificates)
         .collect::<Result<_, _>>()
-        .map_err(|error| format!("tls: failed to parse certificate: {error}"))?;
+        .map_err(|error| ParseError::Certificate(error.to_string()))?;
     let Some(leaf) = chain.first() else {
-        return Err("tls: failed to find any PEM data in certificate input".to_owned());
+        return Err(ParseError::NoCertificate);
     };
-    let leaf = Certificate::read(leaf)
-        .map_err(|error| format!("tls: failed to parse certificate: {error}"))?;
+    let leaf =
+        Certificate::read(leaf).map_err(|error| ParseError::Certificate(error.to_string()))?;
     let key = signing_key(key)?;
     // Check that the key matches the certificate by signing, since not every library exposes the public key.
     const TEST_MESSAGE: &[u8] = b"metastore";
@@ -82,9 +81,5 @@ pub fn certified_key(certificates: &[u8], key: &[u8]) -> Result<CertifiedKey, St
         let signature = signer.sign(TEST_MESSAGE).unwrap_or_default();
         leaf.key.has_signed(signer.scheme(), TEST_MESSAGE, &signature)
     });
-    if is_match {
-        Ok(CertifiedKey::new(chain, key))
-    } else {
-        Err("tls: private key does not match public key".to_owned())
-    }
+    if is_match { Ok(CertifiedKey::new(chain, key)) } else { Err(ParseError::KeyMismatch) }
 }

@@ -27,7 +27,7 @@ mod verify;
 
 pub use certificate::{Certificate, Usage, significant};
 pub use client::{client_config, server_verifier};
-pub use error::VerifyError;
+pub use error::{ParseError, VerifyError};
 pub use handshake::{schemes, verify_tls12, verify_tls13};
 pub use keys::{certified_key, signing_key};
 pub use signatures::PublicKey;

@@ -4,6 +4,8 @@ use std::net::IpAddr;
 
 use x509_parser::extensions::{GeneralName, NameConstraints};
 
+use crate::error::{ParseError, malformed};
+
 /// A name, or a subtree of names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Name {
@@ -20,7 +22,7 @@ impl Name {
     ///
     /// # Errors
     /// If a name is malformed.
-    pub(crate) fn all(names: &[GeneralName<'_>]) -> Result<Vec<Self>, String> {
+    pub(crate) fn all(names: &[GeneralName<'_>]) -> Result<Vec<Self>, ParseError> {
         let mut supported = Vec::new();
         for name in names {
             supported.push(match name {
@@ -28,7 +30,7 @@ impl Name {
                 GeneralName::IPAddress(bytes) => Self::Ip(bytes.to_vec()),
                 GeneralName::RFC822Name(name) => Self::Email((*name).to_owned()),
                 GeneralName::URI(name) => Self::Uri((*name).to_owned()),
-                GeneralName::Invalid(..) => return Err("x509: a name is malformed".to_owned()),
+                GeneralName::Invalid(..) => return Err(malformed("a name is malformed")),
                 _ => continue,
             });
         }
@@ -88,7 +90,7 @@ impl Subtrees {
     ///
     /// # Errors
     /// If a subtree is malformed.
-    pub(crate) fn read(constraints: &NameConstraints<'_>) -> Result<(Self, bool), String> {
+    pub(crate) fn read(constraints: &NameConstraints<'_>) -> Result<(Self, bool), ParseError> {
         let mut is_supported = true;
         let mut read = |subtrees: &Option<Vec<_>>| {
             let bases: Vec<_> = subtrees
@@ -103,7 +105,7 @@ impl Subtrees {
             if names.iter().all(is_subtree) {
                 Ok(names)
             } else {
-                Err("x509: an IP constraint is malformed".to_owned())
+                Err(malformed("an IP constraint is malformed"))
             }
         };
         let subtrees = Self {

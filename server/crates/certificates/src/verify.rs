@@ -4,7 +4,8 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, UnixTime};
 
 use crate::certificate::seconds;
-use crate::{Certificate, Usage, VerifyError};
+use crate::error::malformed;
+use crate::{Certificate, ParseError, Usage, VerifyError};
 
 /// Maximum candidate issuers per verification. The peer chooses the candidates, and other clients on the thread wait
 /// meanwhile. Go tries 100.
@@ -26,15 +27,15 @@ impl Authorities {
     ///
     /// # Errors
     /// If the bundle is empty or has a malformed certificate.
-    pub fn read(pem: &[u8]) -> Result<Self, String> {
+    pub fn read(pem: &[u8]) -> Result<Self, ParseError> {
         let mut certificates = Vec::new();
         for certificate in CertificateDer::pem_slice_iter(pem) {
-            let certificate =
-                certificate.map_err(|error| format!("x509: malformed certificate: {error}"))?;
+            let certificate = certificate
+                .map_err(|error| malformed(format!("malformed certificate: {error}")))?;
             certificates.push(Certificate::read(&certificate)?);
         }
         if certificates.is_empty() {
-            return Err("no certificate authority can be used: the file contains none".to_owned());
+            return Err(ParseError::NoAuthority);
         }
         Ok(Self { certificates })
     }

@@ -20,6 +20,26 @@ use tonic::{Code, Status};
 use crate::body::{Messages, ResponseFrames, responses, trailers};
 use crate::options::DialOptions;
 
+/// Why a client cannot be created or cannot connect.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum DialError {
+    #[error("endpoint {0}: {1}")]
+    Uri(String, http::Error),
+    #[error("endpoint {0}: scheme {1:?}")]
+    Scheme(String, String),
+    #[error("endpoint {0}: missing port in address")]
+    NoPort(String),
+    #[error("no endpoint is given")]
+    NoEndpoint,
+    #[error("the token has characters that are not allowed in a header")]
+    Token,
+    #[error(transparent)]
+    Tls(#[from] metastore_network::tls::TlsError),
+    #[error("cannot connect to {0}: {1}")]
+    Connect(String, metastore_network::channel::ChannelError),
+}
+
 /// `TCP_USER_TIMEOUT`. A dead machine acknowledges nothing, whereas one with a stalled process still does.
 const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(5);
 /// `TCP_NOTSENT_LOWAT`. Without it, a large request would appear sent long before it is.
@@ -67,14 +87,14 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
-    pub fn new(name: &str, options: &DialOptions) -> Result<Self, String> {
+    pub fn new(name: &str, options: &DialOptions) -> Result<Self, DialError> {
         let target = Target::parse(name, options)?;
         let uri = Uri::builder()
             .scheme("http")
             .authority(target.authority.as_str())
             .path_and_query("/")
             .build()
-            .map_err(|error| format!("endpoint {name}: {error}"))?;
+            .map_err(|error| DialError::Uri(name.to_owned(), error))?;
         let mut transport = tonic::transport::Endpoint::from(uri);
         if !options.keepalive_time.is_zero() {
             transport = transport
@@ -155,7 +175,7 @@ impl Endpoint {
     async fn send(&self, request: Request<Body>, is_unary: bool) -> Result<Response<Body>, Status> {
         let is_renewal = is_renewal(&request, is_unary);
         let sent = self.connection.send(request).await;
-        let response = sent.map_err(Status::unavailable)?;
+        let response = sent.map_err(|error| Status::unavailable(error.to_string()))?;
         self.has_failed.store(false, Ordering::Relaxed);
         let status = Status::from_header_map(response.headers());
         let has_status = status.is_some();
@@ -251,16 +271,14 @@ pub struct Target {
 }
 
 impl Target {
-    fn parse(name: &str, options: &DialOptions) -> Result<Self, String> {
+    fn parse(name: &str, options: &DialOptions) -> Result<Self, DialError> {
         let (scheme, rest) = name.split_once("://").unwrap_or(("", name));
         let scheme = scheme.to_ascii_lowercase();
         let tls = match (scheme.as_str(), &options.tls) {
             ("http" | "unix", _) => None,
-            ("https" | "unixs", None) => {
-                Some(ClientTls::open(&Default::default()).map_err(|error| error.to_string())?)
-            }
+            ("https" | "unixs", None) => Some(ClientTls::open(&Default::default())?),
             ("https" | "unixs" | "", tls) => tls.clone(),
-            (other, _) => return Err(format!("endpoint {name}: scheme {other:?}")),
+            (other, _) => return Err(DialError::Scheme(name.to_owned(), other.to_owned())),
         };
         let is_socket = scheme.starts_with("unix");
         let address = if is_socket {
@@ -269,7 +287,7 @@ impl Target {
             rest.split('/').next().unwrap_or_default().to_owned()
         };
         if !is_socket && address.rsplit_once(':').is_none() {
-            return Err(format!("endpoint {name}: missing port in address"));
+            return Err(DialError::NoPort(name.to_owned()));
         }
         Ok(Self {
             authority: if is_socket { "localhost".to_owned() } else { address.clone() },

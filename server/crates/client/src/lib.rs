@@ -45,6 +45,7 @@ use tonic::body::Body;
 
 pub use body::trailers;
 pub use credentials::{Credentials, needs_login};
+pub use endpoint::DialError;
 pub use options::DialOptions;
 
 use body::{Messages, responses};
@@ -121,7 +122,7 @@ impl Cluster {
     ///
     /// # Errors
     /// If an endpoint or the token is invalid.
-    pub fn new(endpoints: &[String], options: DialOptions) -> Result<Self, String> {
+    pub fn new(endpoints: &[String], options: DialOptions) -> Result<Self, DialError> {
         let token = match &options.credentials {
             Some(Credentials::Token(token)) => Some(header_of(token)?),
             _ => None,
@@ -139,7 +140,7 @@ impl Cluster {
     ///
     /// # Errors
     /// If an endpoint is invalid. The old endpoints stay in use.
-    pub fn replace_endpoints(&self, names: &[String]) -> Result<(), String> {
+    pub fn replace_endpoints(&self, names: &[String]) -> Result<(), DialError> {
         let before = self.0.endpoints.load_full();
         let mut endpoints = open(names, &self.0.options)?;
         for endpoint in &mut endpoints {
@@ -155,17 +156,15 @@ impl Cluster {
     ///
     /// # Errors
     /// If none is reachable, the error of the last one tried.
-    pub async fn connect(&self) -> Result<(), String> {
-        let mut last_error = "no endpoint is given".to_owned();
+    pub async fn connect(&self) -> Result<(), DialError> {
+        let mut last_error = DialError::NoEndpoint;
         for endpoint in self.in_order(None) {
             match endpoint.connection.open().await {
                 Ok(_) => {
                     endpoint.has_failed.store(false, Ordering::Relaxed);
                     return Ok(());
                 }
-                Err(reason) => {
-                    last_error = format!("cannot connect to {}: {reason}", endpoint.name)
-                }
+                Err(reason) => last_error = DialError::Connect(endpoint.name.clone(), reason),
             }
             endpoint.mark_failed();
         }
@@ -443,7 +442,8 @@ impl Cluster {
             Err(status) => return Err(status),
         };
         let response: AuthenticateResponse = decode(responses(response).single_message().await?)?;
-        let token = header_of(&response.token).map_err(Status::internal)?;
+        let token =
+            header_of(&response.token).map_err(|error| Status::internal(error.to_string()))?;
         *self.0.token.lock() = Some(token);
         *has_response = true;
         Ok(true)
@@ -626,13 +626,12 @@ impl ClusterWatch {
     }
 }
 
-fn open(names: &[String], options: &DialOptions) -> Result<Vec<Arc<Endpoint>>, String> {
+fn open(names: &[String], options: &DialOptions) -> Result<Vec<Arc<Endpoint>>, DialError> {
     names.iter().map(|name| Endpoint::new(name, options).map(Arc::new)).collect()
 }
 
-fn header_of(token: &str) -> Result<HeaderValue, String> {
-    let invalid = |_| "the token has characters that are not allowed in a header".to_owned();
-    HeaderValue::from_str(token).map_err(invalid)
+fn header_of(token: &str) -> Result<HeaderValue, DialError> {
+    HeaderValue::from_str(token).map_err(|_| DialError::Token)
 }
 
 /// Returns the body of a stream with one message. It stays open until the sender is dropped.

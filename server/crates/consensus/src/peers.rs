@@ -6,6 +6,9 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
 
+/// The error of a [`PeerHandler`]. The caller receives its message.
+pub type HandlerError = Box<dyn std::error::Error + Send + Sync>;
+
 /// Where a member listens for its peers.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum PeerAddress {
@@ -70,7 +73,7 @@ pub trait PeerHandler: Send + Sync + 'static {
         from: u64,
         method: u32,
         body: Bytes,
-    ) -> BoxFuture<'static, Result<Bytes, String>>;
+    ) -> BoxFuture<'static, Result<Bytes, HandlerError>>;
 
     /// Takes a connection that does not speak the peer protocol, such as HTTP for `/version` or `/members`. `first`
     /// holds the bytes already read. Called on the Raft thread.

@@ -10,6 +10,20 @@ use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
+/// Why a key cannot be looked up in the archive.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum LookupError {
+    #[error("no history archiver is connected to this member")]
+    NoArchiver,
+    #[error("the history archiver is busy; try again")]
+    Busy,
+    #[error("the history archiver is not responding")]
+    Timeout,
+    #[error("{0}")]
+    Failed(String),
+}
+
 /// Maximum queued lookups per archiver. Further ones fail.
 const LOOKUPS_MAX: usize = 8;
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -75,7 +89,11 @@ impl Archivers {
     ///
     /// # Errors
     /// A message for the user if no archiver is connected, or it is busy, fails or times out.
-    pub async fn look_up(&self, key: Bytes, before_revision: i64) -> Result<ReportRequest, String> {
+    pub async fn look_up(
+        &self,
+        key: Bytes,
+        before_revision: i64,
+    ) -> Result<ReportRequest, LookupError> {
         let (sender, result) = oneshot::channel();
         {
             let State { streams, pending, last_id, .. } = &mut *self.0.lock();
@@ -84,16 +102,16 @@ impl Archivers {
             let stream = streams
                 .iter()
                 .rfind(|stream| !stream.is_closed())
-                .ok_or("no history archiver is connected to this member")?;
+                .ok_or(LookupError::NoArchiver)?;
             stream
                 .try_send(Lookup { id: *last_id, key, before_revision })
-                .map_err(|_| "the history archiver is busy; try again")?;
+                .map_err(|_| LookupError::Busy)?;
             pending.insert(*last_id, sender);
         }
         match tokio::time::timeout(LOOKUP_TIMEOUT, result).await {
             Ok(Ok(report)) if report.error.is_empty() => Ok(report),
-            Ok(Ok(report)) => Err(report.error),
-            _ => Err("the history archiver is not responding".to_owned()),
+            Ok(Ok(report)) => Err(LookupError::Failed(report.error)),
+            _ => Err(LookupError::Timeout),
         }
     }
 }

@@ -40,6 +40,7 @@ use metastore_replication::{APPLY_BACKLOG_ENTRIES_MAX, PendingRequests, Replicat
 use metastore_telemetry::metrics::{METRICS, request_kind};
 use tokio::time::Instant;
 
+pub use self::archivers::LookupError;
 pub use self::cluster::MemberDirectory;
 pub use self::log_observer::LogObserver;
 pub use self::state_machine::{MemberListResult, StateMachine};

@@ -17,10 +17,20 @@ use tower::{Service, ServiceExt};
 
 use crate::stream::BoxedStream;
 
+/// Why a connection or a request has failed.
+#[derive(Clone, Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum ChannelError {
+    #[error("context deadline exceeded")]
+    Timeout,
+    #[error("{0}")]
+    Transport(String),
+}
+
 /// How long a caller waits for a new connection before trying another server. Connecting continues in the background.
 const HEAD_START: Duration = Duration::from_millis(250);
 
-type ConnectResult = Result<Channel, String>;
+type ConnectResult = Result<Channel, ChannelError>;
 
 /// A lazily opened connection that reconnects after it is lost.
 ///
@@ -48,7 +58,7 @@ impl Connection {
             tokio::time::timeout(timeout, opened)
                 .map(|opened| match opened {
                     Ok(opened) => opened.map_err(|error| root_cause(&error)),
-                    Err(_) => Err(deadline_exceeded()),
+                    Err(_) => Err(ChannelError::Timeout),
                 })
                 .boxed()
         };
@@ -59,7 +69,7 @@ impl Connection {
     ///
     /// # Errors
     /// The cause of the failure, or `context deadline exceeded` if it is still connecting. Try another server.
-    pub async fn open(&self) -> Result<Channel, String> {
+    pub async fn open(&self) -> Result<Channel, ChannelError> {
         let latest_attempt = {
             let mut latest_attempt = self.latest_attempt.lock();
             match &*latest_attempt {
@@ -68,14 +78,14 @@ impl Connection {
                 }
                 _ => {
                     let opening = tokio::spawn((self.open)());
-                    let opened =
-                        opening.map(|joined| joined.unwrap_or_else(|error| Err(error.to_string())));
+                    let opened = opening
+                        .map(|joined| joined.unwrap_or_else(|error| Err(root_cause(&error))));
                     latest_attempt.insert(opened.boxed().shared()).clone()
                 }
             }
         };
         let opened = tokio::time::timeout(HEAD_START, latest_attempt).await;
-        opened.unwrap_or_else(|_| Err(deadline_exceeded()))
+        opened.unwrap_or(Err(ChannelError::Timeout))
     }
 
     /// Sends a request.
@@ -83,7 +93,7 @@ impl Connection {
     /// # Errors
     /// The cause, if connecting fails or the connection breaks. If the body was read, the request may have taken
     /// effect.
-    pub async fn send(&self, request: Request<Body>) -> Result<Response<Body>, String> {
+    pub async fn send(&self, request: Request<Body>) -> Result<Response<Body>, ChannelError> {
         let mut channel = self.open().await?;
         let sent = async { channel.ready().await?.call(request).await };
         sent.await.map_err(|error| {
@@ -93,10 +103,6 @@ impl Connection {
             root_cause(&error)
         })
     }
-}
-
-fn deadline_exceeded() -> String {
-    "context deadline exceeded".to_owned()
 }
 
 /// Starts HTTP/2 on a stream and waits for the server's first frame.
@@ -129,10 +135,10 @@ fn is_disconnected(error: &(dyn Error + 'static)) -> bool {
 }
 
 /// Returns the message of the innermost source.
-fn root_cause(error: &dyn Error) -> String {
+fn root_cause(error: &dyn Error) -> ChannelError {
     match error.source() {
         Some(source) => root_cause(source),
-        None => error.to_string(),
+        None => ChannelError::Transport(error.to_string()),
     }
 }
 

@@ -9,6 +9,18 @@ use futures::future::BoxFuture;
 use hickory_resolver::TokioResolver;
 use hickory_resolver::proto::rr::RData;
 
+/// A failed SRV lookup.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum DnsError {
+    #[error("{0}")]
+    Resolver(String),
+    #[error("lookup {name}: {reason}")]
+    Lookup { name: String, reason: String },
+    #[error("dns lookup errors: {0}")]
+    NoService(String),
+}
+
 /// One SRV record.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Target {
@@ -34,19 +46,22 @@ impl fmt::Display for Target {
 ///
 /// # Errors
 /// The resolver's message if there are no records or no name server responds.
-pub fn lookup<'a>(service: &'a str, domain: &'a str) -> BoxFuture<'a, Result<Vec<Target>, String>> {
+pub fn lookup<'a>(
+    service: &'a str,
+    domain: &'a str,
+) -> BoxFuture<'a, Result<Vec<Target>, DnsError>> {
     query(service, domain).boxed()
 }
 
-async fn query(service: &str, domain: &str) -> Result<Vec<Target>, String> {
+async fn query(service: &str, domain: &str) -> Result<Vec<Target>, DnsError> {
     let resolver = TokioResolver::builder_tokio()
         .and_then(|builder| builder.build())
-        .map_err(|error| error.to_string())?;
+        .map_err(|error| DnsError::Resolver(error.to_string()))?;
     let name = format!("_{service}._tcp.{}.", domain.trim_end_matches('.'));
     let response = resolver
         .srv_lookup(name.as_str())
         .await
-        .map_err(|error| format!("lookup {name}: {error}"))?;
+        .map_err(|error| DnsError::Lookup { name: name.clone(), reason: error.to_string() })?;
     let mut targets: Vec<Target> = response
         .answers()
         .iter()
@@ -76,7 +91,7 @@ pub fn service(service: &str, name: &str) -> String {
 ///
 /// # Errors
 /// Both resolver messages, if both lookups fail.
-pub async fn client_endpoints(domain: &str, name: &str) -> Result<Vec<String>, String> {
+pub async fn client_endpoints(domain: &str, name: &str) -> Result<Vec<String>, DnsError> {
     let mut endpoints = Vec::new();
     let mut errors = Vec::new();
     for (scheme, base) in [("https", "etcd-client-ssl"), ("http", "etcd-client")] {
@@ -84,11 +99,11 @@ pub async fn client_endpoints(domain: &str, name: &str) -> Result<Vec<String>, S
             Ok(targets) => {
                 endpoints.extend(targets.iter().map(|target| format!("{scheme}://{target}")));
             }
-            Err(error) => errors.push(error),
+            Err(error) => errors.push(error.to_string()),
         }
     }
     match errors.len() {
-        2 => Err(format!("dns lookup errors: {}", errors.join(" and "))),
+        2 => Err(DnsError::NoService(errors.join(" and "))),
         _ => Ok(endpoints),
     }
 }

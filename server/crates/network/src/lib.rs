@@ -13,4 +13,4 @@ pub mod tls;
 mod url;
 
 pub use callers::Callers;
-pub use url::{ListenUrl, Scheme, join};
+pub use url::{ListenUrl, Scheme, UrlError, join};

@@ -3,6 +3,24 @@
 use std::fmt;
 use std::net::IpAddr;
 
+/// An invalid URL, with etcd's texts.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum UrlError {
+    #[error("URL scheme must be http, https, unix, or unixs: {0}")]
+    Scheme(String),
+    #[error("URL address does not have the form \"host:port\": {0}")]
+    Address(String),
+    #[error("URL must not contain a path: {0}")]
+    Path(String),
+    #[error("parse {0:?}: missing protocol scheme")]
+    NoScheme(String),
+    #[error("parse {0:?}: first path segment in URL cannot contain colon")]
+    ColonInPath(String),
+    #[error("parse {url:?}: invalid port {port:?} after host")]
+    Port { url: String, port: String },
+}
+
 /// How a listener is reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Scheme {
@@ -43,7 +61,7 @@ impl Scheme {
 /// ```
 /// let url = metastore_network::ListenUrl::parse("https://10.0.0.1:2379")?;
 /// assert!(url.scheme.is_secure() && url.port == 2379);
-/// # Ok::<(), String>(())
+/// # Ok::<(), metastore_network::UrlError>(())
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ListenUrl {
@@ -65,10 +83,10 @@ impl ListenUrl {
     /// # Errors
     ///
     /// etcd's message, for example `URL address does not have the form "host:port": http://a`.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, UrlError> {
         let text = text.trim();
         let Some((scheme, rest)) = split_scheme(text)? else {
-            return Err(format!("URL scheme must be http, https, unix, or unixs: {text}"));
+            return Err(UrlError::Scheme(text.to_owned()));
         };
         let scheme = match scheme.to_ascii_lowercase().as_str() {
             "http" => Scheme::Http,
@@ -76,7 +94,7 @@ impl ListenUrl {
             "unix" => Scheme::Unix,
             "unixs" => Scheme::Unixs,
             _ => {
-                return Err(format!("URL scheme must be http, https, unix, or unixs: {text}"));
+                return Err(UrlError::Scheme(text.to_owned()));
             }
         };
         let authority = rest.strip_prefix("//").unwrap_or(rest);
@@ -91,18 +109,13 @@ impl ListenUrl {
                 let end = authority.find(['/', '?', '#']).unwrap_or(authority.len());
                 let (address, path) = authority.split_at(end);
                 let Some((host, port)) = split_host_port(address) else {
-                    return Err(format!(
-                        "URL address does not have the form \"host:port\": {text}"
-                    ));
+                    return Err(UrlError::Address(text.to_owned()));
                 };
                 let Ok(port) = (if port.is_empty() { Ok(0) } else { port.parse::<u16>() }) else {
-                    return Err(format!(
-                        "parse {text:?}: invalid port {:?} after host",
-                        format!(":{port}")
-                    ));
+                    return Err(UrlError::Port { url: text.to_owned(), port: format!(":{port}") });
                 };
                 if !path.is_empty() {
-                    return Err(format!("URL must not contain a path: {text}"));
+                    return Err(UrlError::Path(text.to_owned()));
                 }
                 Ok(Self { scheme, host: decode_zone(host), port, authority: address.to_owned() })
             }
@@ -114,8 +127,8 @@ impl ListenUrl {
     /// # Errors
     ///
     /// etcd's message for the first invalid URL.
-    pub fn parse_list(text: &str) -> Result<Vec<Self>, String> {
-        let mut urls = text.split(',').map(Self::parse).collect::<Result<Vec<Self>, String>>()?;
+    pub fn parse_list(text: &str) -> Result<Vec<Self>, UrlError> {
+        let mut urls = text.split(',').map(Self::parse).collect::<Result<Vec<Self>, UrlError>>()?;
         urls.sort_by_cached_key(ToString::to_string);
         Ok(urls)
     }
@@ -173,13 +186,13 @@ pub fn join(urls: &[ListenUrl]) -> String {
 }
 
 /// Splits off the scheme as Go's `url.Parse` does; `None` when there is none.
-fn split_scheme(text: &str) -> Result<Option<(&str, &str)>, String> {
+fn split_scheme(text: &str) -> Result<Option<(&str, &str)>, UrlError> {
     let Some(colon) = text.find(':') else {
         return Ok(None);
     };
     let (scheme, rest) = (&text[..colon], &text[colon + 1..]);
     if scheme.is_empty() {
-        return Err(format!("parse {text:?}: missing protocol scheme"));
+        return Err(UrlError::NoScheme(text.to_owned()));
     }
     if scheme.contains(['/', '?', '#']) {
         return Ok(None);
@@ -187,7 +200,7 @@ fn split_scheme(text: &str) -> Result<Option<(&str, &str)>, String> {
     let is_scheme = scheme.starts_with(|first: char| first.is_ascii_alphabetic())
         && scheme.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '+' | '-' | '.'));
     if !is_scheme {
-        return Err(format!("parse {text:?}: first path segment in URL cannot contain colon"));
+        return Err(UrlError::ColonInPath(text.to_owned()));
     }
     Ok(Some((scheme, rest)))
 }
@@ -255,7 +268,7 @@ mod tests {
             ),
             ("http://a:x", "parse \"http://a:x\": invalid port \":x\" after host"),
         ] {
-            assert_eq!(ListenUrl::parse(text).expect_err(text), message);
+            assert_eq!(ListenUrl::parse(text).expect_err(text).to_string(), message);
         }
     }
 

@@ -7,11 +7,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::ToSocketAddrs;
 
-use metastore_network::{ListenUrl, join};
+use metastore_network::{ListenUrl, UrlError, join};
 
 use super::ConfigError;
 use super::typed::Config;
 use super::value::ClusterState;
+
+/// How two URL lists differ, with etcd's texts.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum AddressMismatch {
+    #[error("len({0}) != len({1})")]
+    Count(String, String),
+    #[error("resolved urls: {0:?} != {1:?}")]
+    Address(String, String),
+    #[error("failed to resolve {0}: {1}")]
+    Unresolved(String, String),
+}
 
 /// A cluster's initial members, with sorted peer URLs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -26,7 +38,7 @@ impl InitialCluster {
     /// # Errors
     ///
     /// If a URL is invalid.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, UrlError> {
         let mut members: BTreeMap<String, Vec<ListenUrl>> = BTreeMap::new();
         for part in text.split(',').filter(|part| !part.is_empty()) {
             let (name, url) = part.split_once('=').unwrap_or((part, ""));
@@ -138,7 +150,7 @@ impl Config {
 /// # Errors
 ///
 /// A description of the first difference, or of a failed lookup.
-pub fn same_addresses(left: &[ListenUrl], right: &[ListenUrl]) -> Result<(), String> {
+pub fn same_addresses(left: &[ListenUrl], right: &[ListenUrl]) -> Result<(), AddressMismatch> {
     let quoted = |urls: &[ListenUrl]| {
         format!(
             "[{}]",
@@ -146,7 +158,7 @@ pub fn same_addresses(left: &[ListenUrl], right: &[ListenUrl]) -> Result<(), Str
         )
     };
     if left.len() != right.len() {
-        return Err(format!("len({}) != len({})", quoted(left), quoted(right)));
+        return Err(AddressMismatch::Count(quoted(left), quoted(right)));
     }
     if left == right {
         return Ok(());
@@ -157,11 +169,11 @@ pub fn same_addresses(left: &[ListenUrl], right: &[ListenUrl]) -> Result<(), Str
     right.sort();
     match left.iter().zip(&right).find(|(left, right)| left != right) {
         None => Ok(()),
-        Some((left, right)) => Err(format!("resolved urls: {left:?} != {right:?}")),
+        Some((left, right)) => Err(AddressMismatch::Address(left.clone(), right.clone())),
     }
 }
 
-fn resolve(url: &ListenUrl) -> Result<String, String> {
+fn resolve(url: &ListenUrl) -> Result<String, AddressMismatch> {
     // etcd does not resolve this name either.
     if url.is_unix() || url.host == "localhost" {
         return Ok(url.to_string());
@@ -175,10 +187,11 @@ fn resolve(url: &ListenUrl) -> Result<String, String> {
         )
         .to_string());
     }
+    let unresolved = |reason| AddressMismatch::Unresolved(url.authority().to_owned(), reason);
     let address = (url.host.as_str(), url.port)
         .to_socket_addrs()
-        .map_err(|error| format!("failed to resolve {}: {error}", url.authority()))?
+        .map_err(|error| unresolved(error.to_string()))?
         .next()
-        .ok_or_else(|| format!("failed to resolve {}: no address", url.authority()))?;
+        .ok_or_else(|| unresolved("no address".to_owned()))?;
     Ok(format!("{}://{address}", url.scheme.as_str()))
 }

@@ -5,6 +5,18 @@ use std::fmt;
 
 use metastore_proto::parse_boolean;
 
+/// An invalid `--feature-gates`, with etcd's texts.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum GateError {
+    #[error("missing bool value for {0}")]
+    NoValue(String),
+    #[error("invalid value of {0}={1}, err: strconv.ParseBool: parsing {1:?}: invalid syntax")]
+    NotBoolean(String, String),
+    #[error("unrecognized feature gate: {0}")]
+    Unknown(String),
+}
+
 /// A feature gate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FeatureGate {
@@ -106,31 +118,28 @@ impl FeatureGates {
     /// # Errors
     ///
     /// With etcd's text, if a gate is unknown or its value is not a boolean.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, GateError> {
         let mut gates = Self::default();
         for part in text.split(',').filter(|part| !part.is_empty()) {
             let Some((name, value)) = part.split_once('=') else {
-                return Err(format!("missing bool value for {}", part.trim()));
+                return Err(GateError::NoValue(part.trim().to_owned()));
             };
             let (name, value) = (name.trim(), value.trim());
-            let value = parse_boolean(value).map_err(|_| {
-                format!(
-                    "invalid value of {name}={value}, err: strconv.ParseBool: parsing {value:?}: invalid syntax"
-                )
-            })?;
+            let value = parse_boolean(value)
+                .map_err(|_| GateError::NotBoolean(name.to_owned(), value.to_owned()))?;
             gates.set(name, value)?;
         }
         Ok(gates)
     }
 
     /// Sets a gate. `AllAlpha` and `AllBeta` set all gates of that stage that were not set explicitly.
-    pub(super) fn set(&mut self, name: &str, value: bool) -> Result<(), String> {
+    pub(super) fn set(&mut self, name: &str, value: bool) -> Result<(), GateError> {
         if name == ALL_ALPHA || name == ALL_BETA {
             for gate in FEATURE_GATES.iter().filter(|gate| gate.is_alpha == (name == ALL_ALPHA)) {
                 self.set.entry(gate.name.to_owned()).or_insert(value);
             }
         } else if !FEATURE_GATES.iter().any(|gate| gate.name == name) {
-            return Err(format!("unrecognized feature gate: {name}"));
+            return Err(GateError::Unknown(name.to_owned()));
         }
         self.set.insert(name.to_owned(), value);
         Ok(())
@@ -177,14 +186,9 @@ mod tests {
         assert!(gates.is_enabled("FastLeaseKeepAlive"), "on by default");
         assert_eq!(gates.to_string(), "CompactHashCheck=false,InitialCorruptCheck=true");
         assert!(FeatureGates::parse("AllAlpha=true").expect("valid").is_enabled("LeaseCheckpoint"));
-        assert_eq!(
-            FeatureGates::parse("Nmae=true"),
-            Err("unrecognized feature gate: Nmae".to_owned())
-        );
-        assert_eq!(
-            FeatureGates::parse("InitialCorruptCheck"),
-            Err("missing bool value for InitialCorruptCheck".to_owned())
-        );
+        let error = |text| FeatureGates::parse(text).unwrap_err().to_string();
+        assert_eq!(error("Nmae=true"), "unrecognized feature gate: Nmae");
+        assert_eq!(error("InitialCorruptCheck"), "missing bool value for InitialCorruptCheck");
         assert!(FeatureGates::parse("InitialCorruptCheck=perhaps").is_err());
     }
 }

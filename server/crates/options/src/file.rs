@@ -22,7 +22,7 @@ const SECTIONS: &[&str] =
 /// # Errors
 ///
 /// With etcd's text, if the YAML is invalid or a value has the wrong type.
-pub fn parse(text: &str, notices: &mut Vec<Notice>) -> Result<Settings, String> {
+pub(crate) fn parse(text: &str, notices: &mut Vec<Notice>) -> Result<Settings, String> {
     let mut settings = Settings::default();
     if text.trim().is_empty() {
         return Ok(settings);
@@ -113,7 +113,9 @@ fn apply(
             Ok(())
         }
         Some(Target::Gate(gate)) => match json {
-            Json::Bool(on) => settings.set_text(Target::Gate(gate), &on.to_string()),
+            Json::Bool(on) => settings
+                .set_text(Target::Gate(gate), &on.to_string())
+                .map_err(|error| error.to_string()),
             other => Err(mismatch(path, Kind::Boolean, other)),
         },
         None => {
@@ -196,12 +198,13 @@ fn value(option: &OptionSpec, json: &Json) -> Result<Option<Value>, String> {
                 if text.is_empty() {
                     return Ok(None);
                 }
-                option.kind.parse(&text)?
+                option.kind.parse(&text).map_err(|error| error.to_string())?
             }
             Kind::List | Kind::Set => Value::List(list(json).ok_or_else(type_error)?),
             Kind::FeatureGates => {
                 debug_assert_eq!(option.name, FEATURE_GATES_OPTION);
-                Value::Gates(FeatureGates::parse(&text_of(json).ok_or_else(type_error)?)?)
+                let gates = FeatureGates::parse(&text_of(json).ok_or_else(type_error)?);
+                Value::Gates(gates.map_err(|error| error.to_string())?)
             }
             Kind::Legacy => return Ok(None),
         };

@@ -111,13 +111,13 @@ impl Flag {
         match self {
             Self::ConfigFile => line.config_file = Some(text),
             Self::Version => {
-                line.version =
-                    parse_boolean(&text).map_err(|error| bad_value(name, &text, true, &error))?;
+                line.version = parse_boolean(&text)
+                    .map_err(|error| bad_value(name, &text, true, &error.to_string()))?;
             }
             Self::Setting(target) => {
                 let is_boolean = matches!(target.kind(), super::value::Kind::Boolean);
                 line.settings.set_text(target, &text).map_err(|error| {
-                    let error = error + &hints::for_invalid_value(target.kind());
+                    let error = error.to_string() + &hints::for_invalid_value(target.kind());
                     bad_value(name, &text, is_boolean, &error)
                 })?;
             }

@@ -32,16 +32,16 @@ use std::path::Path;
 
 use metastore_telemetry::log;
 
-pub use bootstrap::{InitialCluster, same_addresses};
+pub use bootstrap::{AddressMismatch, InitialCluster, same_addresses};
 pub use discovery::DiscoverySettings;
-pub use feature_gates::{FEATURE_GATES, FeatureGate, FeatureGates};
+pub use feature_gates::{FEATURE_GATES, FeatureGate, FeatureGates, GateError};
 pub use help::{help_text, reference_page, usage_text};
 pub use mirror::MirrorSettings;
 pub use options::{Group, OPTIONS, OptionSpec, Options, Status, is_legacy};
 pub use settings::Settings;
 pub use typed::{AutoCompaction, Config};
 pub use validate::METRICS_NEED_TLS;
-pub use value::{ClusterState, Engine, Kind, Value};
+pub use value::{ClusterState, Engine, Kind, Value, ValueError};
 
 /// What the process should do.
 #[derive(Debug)]
@@ -121,8 +121,8 @@ pub enum ConfigError {
 }
 
 impl ConfigError {
-    fn invalid(message: impl Into<String>) -> Self {
-        Self::Invalid { message: message.into() }
+    fn invalid(message: impl ToString) -> Self {
+        Self::Invalid { message: message.to_string() }
     }
 
     fn conflict(variable: &str) -> Self {
@@ -163,11 +163,11 @@ impl ConfigError {
 ///
 /// # Errors
 /// If the file is unreadable or empty.
-pub fn read_password(path: &Path) -> Result<String, String> {
-    let text = std::fs::read_to_string(path);
-    let text = text.map_err(|error| format!("{}: {error}", path.display()))?;
+pub fn read_password(path: &Path) -> Result<String, ConfigError> {
+    let invalid = |reason: &str| ConfigError::invalid(format!("{}: {reason}", path.display()));
+    let text = std::fs::read_to_string(path).map_err(|error| invalid(&error.to_string()))?;
     match text.trim_end_matches(['\r', '\n']) {
-        "" => Err(format!("{}: the file is empty", path.display())),
+        "" => Err(invalid("the file is empty")),
         password => Ok(password.to_owned()),
     }
 }

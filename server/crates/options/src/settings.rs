@@ -8,7 +8,7 @@ use super::feature_gates::FeatureGates;
 use super::options::{
     FEATURE_GATES_OPTION, FLAGS_THAT_BECAME_GATES, OPTIONS, OptionSpec, Options, find,
 };
-use super::value::{Kind, Value};
+use super::value::{Kind, Value, ValueError};
 
 /// The values of `--v2-deprecation`.
 const V2_STAGES: &[&str] = &["write-only", "write-only-skip-check", "write-only-drop-data", "gone"];
@@ -55,7 +55,7 @@ impl Settings {
     /// # Errors
     ///
     /// With the text of Go's flag package, if the value is invalid for the option.
-    pub fn set_text(&mut self, target: Target, text: &str) -> Result<(), String> {
+    pub fn set_text(&mut self, target: Target, text: &str) -> Result<(), ValueError> {
         match target {
             Target::Option(option) => {
                 let keeps_default =
@@ -68,7 +68,7 @@ impl Settings {
                 } else if option.name == "v2-deprecation" {
                     // Not a `Kind::Choice`: etcd uses a different error text here, and accepts anything in the file.
                     if let Some(stage) = text.split(',').find(|stage| !V2_STAGES.contains(stage)) {
-                        return Err(format!("invalid value {stage:?}"));
+                        return Err(ValueError::V2Stage(stage.to_owned()));
                     }
                     option.kind.parse(text)?
                 } else {

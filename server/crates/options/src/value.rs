@@ -4,12 +4,32 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use metastore_network::ListenUrl;
+use metastore_network::{ListenUrl, UrlError};
 use metastore_proto::{
-    format_duration, parse_boolean, parse_duration, parse_signed, parse_unsigned,
+    ParseError, format_duration, parse_boolean, parse_duration, parse_signed, parse_unsigned,
 };
 
-use super::feature_gates::FeatureGates;
+use super::feature_gates::{FeatureGates, GateError};
+
+/// An invalid option value, with etcd's texts.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum ValueError {
+    #[error(transparent)]
+    Parse(#[from] ParseError),
+    #[error(transparent)]
+    Url(#[from] UrlError),
+    #[error(transparent)]
+    Gate(#[from] GateError),
+    #[error("strconv.ParseUint: parsing {0:?}: invalid syntax")]
+    Syntax32(String),
+    #[error("strconv.ParseUint: parsing {0:?}: value out of range")]
+    Range32(String),
+    #[error("invalid value")]
+    Choice,
+    #[error("invalid value {0:?}")]
+    V2Stage(String),
+}
 
 /// Kind of an option's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,23 +108,17 @@ impl Kind {
     /// # Errors
     ///
     /// The text that Go's flag package appends to `invalid value "…" for flag -name: `.
-    pub fn parse(self, text: &str) -> Result<Value, String> {
+    pub fn parse(self, text: &str) -> Result<Value, ValueError> {
         Ok(match self {
             Self::Boolean => Value::Boolean(parse_boolean(text)?),
             Self::Text => Value::Text(text.to_owned()),
             Self::Unsigned => Value::Unsigned(parse_unsigned(text)?),
             // etcd's type for this kind passes the Go parser's error through.
-            Self::Unsigned32 => {
-                let fail = |error: &str| format!("strconv.ParseUint: parsing {text:?}: {error}");
-                let number = parse_unsigned(text).map_err(|error| match error.as_str() {
-                    "parse error" => fail("invalid syntax"),
-                    other => fail(other),
-                })?;
-                if number > u64::from(u32::MAX) {
-                    return Err(fail("value out of range"));
-                }
-                Value::Unsigned(number)
-            }
+            Self::Unsigned32 => match parse_unsigned(text) {
+                Ok(number) if number <= u64::from(u32::MAX) => Value::Unsigned(number),
+                Err(ParseError::Syntax) => return Err(ValueError::Syntax32(text.to_owned())),
+                Ok(_) | Err(ParseError::Range) => return Err(ValueError::Range32(text.to_owned())),
+            },
             Self::Signed => Value::Signed(parse_signed(text)?),
             Self::Duration => Value::Duration(parse_duration(text)?),
             Self::Urls => Value::Urls(ListenUrl::parse_list(text)?),
@@ -121,7 +135,7 @@ impl Kind {
             Self::List => Value::List(split_list(text)),
             Self::Choice(words) => {
                 if !words.contains(&text) {
-                    return Err("invalid value".to_owned());
+                    return Err(ValueError::Choice);
                 }
                 Value::Text(text.to_owned())
             }

@@ -74,9 +74,8 @@ pub(crate) fn encode_proposal(term: u64, command: &Bytes) -> Bytes {
 ///
 /// # Errors
 /// A message if the body is shorter than the 8-byte term.
-pub fn decode_proposal(mut body: Bytes) -> Result<(u64, Bytes), String> {
-    let term = body.try_get_u64().map_err(|error| error.to_string())?;
-    Ok((term, body))
+pub fn decode_proposal(mut body: Bytes) -> Result<(u64, Bytes), bytes::TryGetError> {
+    Ok((body.try_get_u64()?, body))
 }
 
 /// A request that only the leader can serve. It is forwarded as a protobuf message.

@@ -3,6 +3,11 @@
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 
+/// The error of [`decode`].
+#[derive(Debug, thiserror::Error)]
+#[error("a percent sign must be followed by two hexadecimal digits")]
+pub struct InvalidEscape;
+
 /// Everything is escaped except RFC 3986's unreserved characters and the slash.
 const ENCODED: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~').remove(b'/');
@@ -11,12 +16,12 @@ const ENCODED: &AsciiSet =
 ///
 /// # Errors
 /// If a percent sign is not followed by two hexadecimal digits.
-pub fn decode(text: &str) -> Result<Bytes, &'static str> {
+pub fn decode(text: &str) -> Result<Bytes, InvalidEscape> {
     let bytes = text.as_bytes();
     for (at, _) in text.match_indices('%') {
         let digits = bytes.get(at + 1..at + 3);
         if !digits.is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit)) {
-            return Err("a percent sign must be followed by two hexadecimal digits");
+            return Err(InvalidEscape);
         }
     }
     Ok(percent_decode_str(text).collect::<Vec<u8>>().into())

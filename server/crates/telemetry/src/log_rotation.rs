@@ -17,6 +17,16 @@ use serde::Deserialize;
 
 use super::timestamp::timestamp;
 
+/// An invalid `--log-rotation-config-json`.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum RotationError {
+    #[error("invalid log rotation config: {0}")]
+    Invalid(serde_json::Error),
+    #[error("improperly formatted log rotation config: {0}")]
+    Malformed(serde_json::Error),
+}
+
 /// The default file size, as in lumberjack.
 const DEFAULT_MAX_SIZE_MEGABYTES: u64 = 100;
 const MEGABYTE: u64 = 1024 * 1024;
@@ -62,12 +72,10 @@ impl RotationOptions {
     ///
     /// # Errors
     /// With etcd's text, if the JSON is malformed or a value has the wrong type.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, RotationError> {
         serde_json::from_str(text).map_err(|error| match error.classify() {
-            serde_json::error::Category::Data => {
-                format!("invalid log rotation config: {error}")
-            }
-            _ => format!("improperly formatted log rotation config: {error}"),
+            serde_json::error::Category::Data => RotationError::Invalid(error),
+            _ => RotationError::Malformed(error),
         })
     }
 
@@ -261,16 +269,16 @@ mod tests {
     fn the_option_is_read_as_etcd_reads_it() {
         let parsed = RotationOptions::parse(r#"{"maxsize": 7, "maxbackups": 3}"#);
         assert_eq!(
-            parsed,
-            Ok(RotationOptions {
+            parsed.ok(),
+            Some(RotationOptions {
                 max_size_megabytes: 7,
                 max_backups: 3,
                 ..RotationOptions::default()
             })
         );
         let wrong_type = RotationOptions::parse(r#"{"maxsize": true}"#).expect_err("no number");
-        assert!(wrong_type.starts_with("invalid log rotation config"), "{wrong_type}");
+        assert!(wrong_type.to_string().starts_with("invalid log rotation config"), "{wrong_type}");
         let malformed = RotationOptions::parse("{\"maxsize\"").expect_err("no JSON");
-        assert!(malformed.starts_with("improperly formatted"), "{malformed}");
+        assert!(malformed.to_string().starts_with("improperly formatted"), "{malformed}");
     }
 }

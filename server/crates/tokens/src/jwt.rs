@@ -123,11 +123,11 @@ impl Keys {
             ));
         }
         let private = private.map(|file| signing_key(&file)).transpose();
-        let private = private.map_err(|error| wrong("priv-key", &error))?;
+        let private = private.map_err(|error| wrong("priv-key", &error.to_string()))?;
         let derived =
             private.as_ref().and_then(|key| PublicKey::from_der(key.public_key()?.as_ref()).ok());
         let configured = public.map(|file| PublicKey::from_pem(&file)).transpose();
-        let configured = configured.map_err(|error| wrong("pub-key", &error))?;
+        let configured = configured.map_err(|error| wrong("pub-key", &error.to_string()))?;
         for (name, key) in [("priv-key", &derived), ("pub-key", &configured)] {
             if key.as_ref().is_some_and(|key| key.algorithm != kind.as_ref()) {
                 return Err(wrong(name, "the sign-method needs another kind of key"));

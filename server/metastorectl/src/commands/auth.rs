@@ -172,7 +172,7 @@ async fn new_password(user: &str, interactive: bool) -> Result<String, Failure> 
         if interactive { prompt_new_password(&user) } else { Ok(read_word()) }
     })
     .await
-    .map_err(|error| Failure::error(error.to_string()))?
+    .map_err(Failure::error)?
 }
 
 async fn user_add(context: Context) -> Result<(), Failure> {

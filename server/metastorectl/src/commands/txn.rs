@@ -30,7 +30,7 @@ async fn txn(context: Context) -> Result<(), Failure> {
     let client = context.client().await?;
     let request = tokio::task::spawn_blocking(move || read_txn(interactive))
         .await
-        .map_err(|error| Failure::error(error.to_string()))??;
+        .map_err(Failure::error)??;
     let response = client.kv().txn(request).await?.into_inner();
     context.printer.txn(&response)
 }
@@ -69,7 +69,7 @@ fn read_section(input: &mut impl BufRead) -> Result<Vec<Vec<u8>>, Failure> {
     }
 }
 
-fn invalid(message: impl Into<String>) -> Failure {
+fn invalid(message: impl ToString) -> Failure {
     Failure::new(ExitCode::InvalidInput, message)
 }
 

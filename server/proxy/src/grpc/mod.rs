@@ -28,6 +28,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ::http::{HeaderMap, HeaderValue, Request, Response, header};
+use anyhow::{anyhow, bail};
 use bytes::Bytes;
 use clap::{Parser, Subcommand};
 use futures::FutureExt;
@@ -92,7 +93,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     command_line::run(arguments, extract_options, start)
 }
 
-fn start(options: Options) -> Result<(), String> {
+fn start(options: Options) -> anyhow::Result<()> {
     options.check()?;
     let mut log_options = LogOptions::default();
     if options.debug
@@ -100,18 +101,14 @@ fn start(options: Options) -> Result<(), String> {
     {
         log_options.threshold = threshold;
     }
-    log::init(&log_options).map_err(|error| error.to_string())?;
+    log::init(&log_options)?;
     if options.enable_pprof {
         profiles::start();
     }
-    tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()
-        .map_err(|error| error.to_string())?
-        .block_on(proxy(options))
+    tokio::runtime::Builder::new_multi_thread().enable_all().build()?.block_on(proxy(options))
 }
 
-async fn proxy(options: Options) -> Result<(), String> {
+async fn proxy(options: Options) -> anyhow::Result<()> {
     let listen_tls = listen_tls(&options)?;
     let socket = bind(&options.listen_addr).await?;
     tracing::info!(address = options.listen_addr, "listening for gRPC proxy client requests");
@@ -133,13 +130,11 @@ async fn proxy(options: Options) -> Result<(), String> {
         },
     ));
     if let Some((socket, endpoint)) = metrics_socket {
-        let socket = socket.register(Callers::Monitors);
-        let socket = socket.map_err(|error| error.to_string())?;
+        let socket = socket.register(Callers::Monitors)?;
         tokio::spawn(accept(socket, Arc::new(endpoint), Arc::clone(&serving)));
     }
     let endpoint = endpoint(listen_tls.as_ref(), Traffic::Both)?;
-    let socket = socket.register(Callers::Clients);
-    let socket = socket.map_err(|error| error.to_string())?;
+    let socket = socket.register(Callers::Clients)?;
     tracing::info!(address = options.listen_addr, "started gRPC proxy");
     init_daemon::notify_ready();
     accept(socket, Arc::new(endpoint), serving).await;
@@ -147,13 +142,13 @@ async fn proxy(options: Options) -> Result<(), String> {
 }
 
 /// The TLS settings for clients. Generates the certificate if `--auto-tls` is set.
-fn listen_tls(options: &Options) -> Result<Option<TlsSettings>, String> {
+fn listen_tls(options: &Options) -> anyhow::Result<Option<TlsSettings>> {
     let Some(mut settings) = options.listen_tls() else {
         return Ok(None);
     };
     if settings.auto {
         let directory = Path::new(&options.data_dir).join("fixtures").join("proxy");
-        let directory = std::path::absolute(directory).map_err(|error| error.to_string())?;
+        let directory = std::path::absolute(directory)?;
         let host = options
             .listen_addr
             .rsplit_once(':')
@@ -162,30 +157,29 @@ fn listen_tls(options: &Options) -> Result<Option<TlsSettings>, String> {
         let hosts: Vec<_> =
             Some(host).filter(|host| !host.is_empty()).map(str::to_owned).into_iter().collect();
         let years = options.self_signed_cert_validity;
-        let generated =
-            tls::generate(&directory, &hosts, years).map_err(|error| error.to_string())?;
+        let generated = tls::generate(&directory, &hosts, years)?;
         settings.use_generated(&generated.cert_file, &generated.key_file);
     }
     tracing::info!("tls-info" = %settings, "gRPC proxy server TLS");
     Ok(Some(settings))
 }
 
-fn endpoint(tls: Option<&TlsSettings>, traffic: Traffic) -> Result<ClientEndpoint, String> {
+fn endpoint(tls: Option<&TlsSettings>, traffic: Traffic) -> anyhow::Result<ClientEndpoint> {
     let tls = tls
         .map(|settings| ServerTls::open(settings, Endpoint::Client, traffic.protocols()))
         .transpose()
-        .map_err(|error| format!("failed to create TLS listener: {error}"))?;
+        .map_err(|error| anyhow!("failed to create TLS listener: {error}"))?;
     Ok(ClientEndpoint { traffic, insecure: tls.is_none(), tls, identifies_clients: false })
 }
 
-async fn bind(address: &str) -> Result<BoundSocket, String> {
+async fn bind(address: &str) -> anyhow::Result<BoundSocket> {
     // As in Go, an empty host means all interfaces.
     let bind_address = match address.strip_prefix(':') {
         Some(port) => format!("0.0.0.0:{port}"),
         None => address.to_owned(),
     };
     let resolved = lookup_host(&bind_address).await;
-    let resolved = resolved.map_err(|error| format!("listen tcp: address {address}: {error}"))?;
+    let resolved = resolved.map_err(|error| anyhow!("listen tcp: address {address}: {error}"))?;
     let mut last_error = format!("listen tcp: address {address}: no such host");
     for candidate in resolved {
         match BoundSocket::bind(&Address::Tcp(candidate), false) {
@@ -193,27 +187,25 @@ async fn bind(address: &str) -> Result<BoundSocket, String> {
             Err(error) => last_error = error.to_string(),
         }
     }
-    Err(last_error)
+    bail!(last_error)
 }
 
 fn bind_metrics(
     url: &str,
     tls: Option<&TlsSettings>,
-) -> Result<(BoundSocket, ClientEndpoint), String> {
-    let parsed = ListenUrl::parse(url).map_err(|error| format!("cannot parse {url:?}: {error}"))?;
+) -> anyhow::Result<(BoundSocket, ClientEndpoint)> {
+    let parsed = ListenUrl::parse(url).map_err(|error| anyhow!("cannot parse {url:?}: {error}"))?;
     let secure = parsed.scheme.is_secure();
     if secure && tls.is_none() {
-        return Err(format!(
-            "cannot listen on TLS for {url}: KeyFile and CertFile are not presented"
-        ));
+        bail!("cannot listen on TLS for {url}: KeyFile and CertFile are not presented");
     }
-    let address = Address::of(&parsed).map_err(|error| error.to_string())?;
-    let socket = BoundSocket::bind(&address, false).map_err(|error| error.to_string())?;
+    let address = Address::of(&parsed)?;
+    let socket = BoundSocket::bind(&address, false)?;
     tracing::info!(address = url, "gRPC proxy listening for metrics");
     Ok((socket, endpoint(tls.filter(|_| secure), Traffic::Metrics)?))
 }
 
-async fn connect(options: &Options) -> Result<Cluster, String> {
+async fn connect(options: &Options) -> anyhow::Result<Cluster> {
     let discovered = ClientRecords {
         domain: &options.discovery_srv,
         name: &options.discovery_srv_name,
@@ -228,32 +220,27 @@ async fn connect(options: &Options) -> Result<Cluster, String> {
         Ok(bytes) => bytes,
     };
     let defaults = DialOptions::default();
-    Cluster::new(
-        endpoints,
-        DialOptions {
-            tls: dial_tls(options)?,
-            keepalive_time: options.dial_keepalive_time,
-            keepalive_timeout: options.dial_keepalive_timeout,
-            pings_while_idle: options.permit_without_stream,
-            send_bytes_max: limit(options.max_send_bytes, defaults.send_bytes_max),
-            receive_bytes_max: limit(options.max_recv_bytes, defaults.receive_bytes_max),
-            ..defaults
-        },
-    )
+    let dial = DialOptions {
+        tls: dial_tls(options)?,
+        keepalive_time: options.dial_keepalive_time,
+        keepalive_timeout: options.dial_keepalive_timeout,
+        pings_while_idle: options.permit_without_stream,
+        send_bytes_max: limit(options.max_send_bytes, defaults.send_bytes_max),
+        receive_bytes_max: limit(options.max_recv_bytes, defaults.receive_bytes_max),
+        ..defaults
+    };
+    Ok(Cluster::new(endpoints, dial)?)
 }
 
-fn dial_tls(options: &Options) -> Result<Option<ClientTls>, String> {
+fn dial_tls(options: &Options) -> anyhow::Result<Option<ClientTls>> {
     let Some(settings) = options.dial_tls() else {
         return Ok(None);
     };
     // The cluster would authenticate every client as the user with that common name.
     if let Some(cert_file) = &settings.cert_file {
-        let name = tls::common_name(cert_file).map_err(|error| error.to_string())?;
+        let name = tls::common_name(cert_file)?;
         if !name.is_empty() {
-            return Err(format!(
-                "cert has non empty Common Name ({name}): {}",
-                cert_file.display()
-            ));
+            bail!("cert has non empty Common Name ({name}): {}", cert_file.display());
         }
     }
     if settings.skips_verification {
@@ -264,7 +251,7 @@ fn dial_tls(options: &Options) -> Result<Option<ClientTls>, String> {
     }
     let opened = ClientTls::open(&settings);
     tracing::info!("tls-info" = %settings, "gRPC proxy client TLS");
-    opened.map(Some).map_err(|error| error.to_string())
+    Ok(Some(opened?))
 }
 
 /// Periodically replaces the endpoints with the cluster's members.
@@ -300,7 +287,7 @@ fn sync_endpoints(upstream: &Cluster, interval: Duration) {
                             );
                             current = urls;
                         }
-                        Err(error) => tracing::warn!(error, "auto sync endpoints failed"),
+                        Err(error) => tracing::warn!(%error, "auto sync endpoints failed"),
                     }
                 }
                 Err(error) => {
@@ -343,7 +330,7 @@ impl Proxy {
         options: &Options,
         upstream: &Cluster,
         listen_tls: Option<&TlsSettings>,
-    ) -> Result<Self, String> {
+    ) -> anyhow::Result<Self> {
         let namespace = Namespace::new(&options.namespace);
         let metrics = ProxyMetrics::new();
         let watches =
@@ -353,10 +340,7 @@ impl Proxy {
             "" => None,
             url => {
                 let tls = listen_tls.map(ClientTls::open).transpose();
-                let dial = DialOptions {
-                    tls: tls.map_err(|error| error.to_string())?,
-                    ..DialOptions::default()
-                };
+                let dial = DialOptions { tls: tls?, ..DialOptions::default() };
                 tracing::info!("grpcProxyAdvertiseClientURL" = url, "create proxy client");
                 Some(Cluster::new(&[url.to_owned()], dial)?)
             }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use anyhow::{anyhow, bail};
 use clap::ArgAction::Set;
 use metastore_network::tls::{TlsSettings, TlsVersion, check_cipher_suite_names};
 use metastore_proto::parse_duration;
@@ -125,7 +126,7 @@ pub struct Options {
     pub max_concurrent_streams: u32,
 }
 
-fn parse_time(text: &str) -> Result<Duration, String> {
+fn parse_time(text: &str) -> anyhow::Result<Duration> {
     // A negative duration disables the feature, like zero.
     let nanoseconds = parse_duration(text)?;
     Ok(Duration::from_nanos(u64::try_from(nanoseconds).unwrap_or(0)))
@@ -140,32 +141,33 @@ impl Options {
     ///
     /// # Errors
     /// The message for the user.
-    pub fn check(&self) -> Result<(), String> {
+    pub fn check(&self) -> anyhow::Result<()> {
         if !self.resolver_prefix.is_empty() && self.resolver_ttl < 1 {
-            return Err(format!("invalid resolver-ttl {}", self.resolver_ttl));
+            bail!("invalid resolver-ttl {}", self.resolver_ttl);
         }
         if self.resolver_prefix.is_empty() && self.resolver_ttl > 0 {
-            return Err(format!("invalid resolver-prefix {:?}", self.resolver_prefix));
+            bail!("invalid resolver-prefix {:?}", self.resolver_prefix);
         }
         if !self.resolver_prefix.is_empty() && self.advertise_client_url.is_empty() {
-            return Err(format!("invalid advertise-client-url {:?}", self.advertise_client_url));
+            bail!("invalid advertise-client-url {:?}", self.advertise_client_url);
         }
         if self.auto_tls && self.self_signed_cert_validity == 0 {
-            return Err("selfSignedCertValidity is invalid,it should be greater than 0".to_owned());
+            bail!("selfSignedCertValidity is invalid,it should be greater than 0");
         }
         let version = |name: &str, text: &str| {
-            TlsVersion::parse(text).map_err(|error| format!("{name} is invalid: {error}"))
+            TlsVersion::parse(text).map_err(|error| anyhow!("{name} is invalid: {error}"))
         };
         let min_version = version("tls-min-version", &self.tls_min_version)?;
         let max_version = version("tls-max-version", &self.tls_max_version)?;
         if max_version.is_some() && min_version > max_version {
-            return Err(format!(
+            bail!(
                 "min version ({}) is greater than max version ({})",
-                self.tls_min_version, self.tls_max_version
-            ));
+                self.tls_min_version,
+                self.tls_max_version
+            );
         }
         if min_version == Some(TlsVersion::Tls13) && !self.cipher_suites().is_empty() {
-            return Err("cipher suites cannot be configured when only TLS1.3 is enabled".to_owned());
+            bail!("cipher suites cannot be configured when only TLS1.3 is enabled");
         }
         check_cipher_suite_names(&self.cipher_suites())?;
         Ok(())
@@ -228,7 +230,7 @@ mod tests {
     fn parse(arguments: &[&str]) -> Result<Options, String> {
         let arguments = std::iter::once(&"start").chain(arguments);
         let parsed = CommandLine::try_parse_from(arguments).map_err(|error| error.to_string())?;
-        parsed.options.check()?;
+        parsed.options.check().map_err(|error| error.to_string())?;
         Ok(parsed.options)
     }
 

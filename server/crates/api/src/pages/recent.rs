@@ -115,11 +115,8 @@ async fn history<B>(member: &Member, request: &Request<B>) -> Result<Value, Requ
     let key = parameter(request, "key");
     let before = String::from_utf8_lossy(&parameter(request, "before")).parse().unwrap_or(0);
     let read = async {
-        member
-            .archivers
-            .look_up(key.clone().into(), before)
-            .await
-            .map_err(RequestError::Unavailable)
+        let report = member.archivers.look_up(key.clone().into(), before).await;
+        report.map_err(|error| RequestError::Unavailable(error.to_string()))
     };
     let report = authorized(member, request, &key, b"", read).await?;
     let if_positive = |number: i64| (number > 0).then_some(number);

@@ -225,10 +225,10 @@ async fn evict_negotiations(
     }
 }
 
-fn to_call_result(result: Result<bytes::Bytes, String>) -> peer::call_response::Result {
+fn to_call_result(result: Result<bytes::Bytes, impl ToString>) -> peer::call_response::Result {
     match result {
         Ok(body) => peer::call_response::Result::Body(body),
-        Err(text) => peer::call_response::Result::Error(text),
+        Err(error) => peer::call_response::Result::Error(error.to_string()),
     }
 }
 

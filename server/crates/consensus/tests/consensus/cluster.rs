@@ -12,9 +12,9 @@ use futures::future::BoxFuture;
 use metastore_consensus::state_machine::LogPosition;
 use metastore_consensus::testing::SharedTcpListener;
 use metastore_consensus::{
-    BoxedStream, ChangeError, Consensus, ConsensusOptions, EntryLog, Listener, MembershipChange,
-    PeerAddress, PeerDirectory, PeerHandler, ProposeError, ReadIndexError, StartError,
-    form_cluster,
+    BoxedStream, ChangeError, Consensus, ConsensusOptions, EntryLog, HandlerError, Listener,
+    MembershipChange, PeerAddress, PeerDirectory, PeerHandler, ProposeError, ReadIndexError,
+    StartError, form_cluster,
 };
 use metastore_raft_log::{LogIdentity, LogOptions, RaftLog, RealDisk};
 use parking_lot::Mutex;
@@ -80,14 +80,13 @@ impl PeerHandler for HandlerCalls {
         _from: u64,
         method: u32,
         body: Bytes,
-    ) -> BoxFuture<'static, Result<Bytes, String>> {
+    ) -> BoxFuture<'static, Result<Bytes, HandlerError>> {
         let consensus = self.consensus.get().cloned();
         async move {
             match method {
                 FORWARD => {
                     let consensus = consensus.ok_or("not started")?;
-                    let position =
-                        consensus.propose(body).await.map_err(|error| error.to_string())?;
+                    let position = consensus.propose(body).await?;
                     let index = position.index;
                     Ok(Bytes::copy_from_slice(&index.to_le_bytes()))
                 }
@@ -97,7 +96,7 @@ impl PeerHandler for HandlerCalls {
                     Ok(body)
                 }
                 HANG => std::future::pending().await,
-                other => Err(format!("no method {other}")),
+                other => Err(format!("no method {other}").into()),
             }
         }
         .boxed()

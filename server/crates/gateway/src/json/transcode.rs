@@ -43,7 +43,7 @@ impl JsonReader {
     ///
     /// # Errors
     /// The bytes are not JSON, or not a message of this type. The text has the position, and is meant for the client.
-    pub fn next_message(
+    pub(super) fn next_message(
         &mut self,
         descriptor: &MessageDescriptor,
     ) -> Result<Option<Vec<u8>>, String> {
@@ -99,7 +99,7 @@ impl JsonReader {
     ///
     /// # Errors
     /// The body ended inside a value.
-    pub fn check_end(&self) -> Result<(), String> {
+    pub(super) fn check_end(&self) -> Result<(), String> {
         if self.bytes.iter().all(u8::is_ascii_whitespace) {
             Ok(())
         } else {

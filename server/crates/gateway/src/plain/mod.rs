@@ -130,7 +130,8 @@ impl<S: Callee> Exchange<S> {
             return Ok(json(StatusCode::OK, OPENAPI_SPEC.into()));
         }
         if let Some(key) = path.strip_prefix(KEY_PREFIX) {
-            let key = key_text::decode(key).map_err(Problem::bad_request)?;
+            let key =
+                key_text::decode(key).map_err(|error| Problem::bad_request(&error.to_string()))?;
             if key.is_empty() {
                 return Err(Problem::bad_request("the key is empty: list keys with /kv?prefix="));
             }

@@ -32,7 +32,7 @@ impl Query {
                 )));
             }
             let value = key_text::decode(&value.replace('+', "%20"));
-            let value = value.map_err(Problem::bad_request)?;
+            let value = value.map_err(|error| Problem::bad_request(&error.to_string()))?;
             parameters.push((name.to_owned(), value.to_vec()));
         }
         Ok(Self(parameters))

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use metastore_consensus::PeerHandler;
+use metastore_consensus::{HandlerError, PeerHandler};
 use metastore_network::stream::{BoxedStream, PeekedStream};
 use metastore_proto::internal::MembershipCommand;
 use metastore_proto::peer::{LeaseRenewRequest, LeaseTtlRequest, PeerHashKvRequest};
@@ -59,8 +59,8 @@ impl PeerService {
 async fn handle_as_leader<Req: LeaderOnlyRequest>(
     host: &impl LeaderOnlyHandler<Req>,
     body: Bytes,
-) -> Result<Bytes, String> {
-    let request = Req::decode(body).map_err(|error| error.to_string())?;
+) -> Result<Bytes, HandlerError> {
+    let request = Req::decode(body)?;
     check_keyspace(request.keyspace())?;
     Ok(PeerResponse::write(host.handle(&request).await))
 }
@@ -70,7 +70,7 @@ async fn dispatch(
     from: u64,
     call: PeerCall,
     body: Bytes,
-) -> Result<Bytes, String> {
+) -> Result<Bytes, HandlerError> {
     match call {
         PeerCall::Ping => {
             member.replication.contacts.record_ping_from(from);
@@ -96,11 +96,10 @@ async fn dispatch(
             Ok(PeerResponse::write(moved.map_err(LeaderCallError::from)))
         }
         PeerCall::HashKv => {
-            let request = PeerHashKvRequest::decode(body).map_err(|error| error.to_string())?;
+            let request = PeerHashKvRequest::decode(body)?;
             check_keyspace(request.keyspace)?;
             if request.applied_index > 0 {
-                let applied = member.replication.wait_applied(request.applied_index).await;
-                applied.map_err(|error| error.to_string())?;
+                member.replication.wait_applied(request.applied_index).await?;
             }
             let hash = member.keyspace.hash_kv(request.revision).await;
             let hash = hash.map(|hash| member.keyspace.hash_response(&hash));
@@ -110,7 +109,7 @@ async fn dispatch(
             let (term, command) = decode_proposal(body)?;
             // An entry that cannot be applied would make every member crash-loop.
             if read_command(command.clone())?.request.is_none() {
-                return Err("this version does not support the command".to_owned());
+                return Err("this version does not support the command".into());
             }
             let consensus = &member.replication.consensus;
             let outcome = consensus.propose_in_term(command, term).await;
@@ -132,7 +131,7 @@ impl PeerHandler for PeerService {
         from: u64,
         method: u32,
         body: Bytes,
-    ) -> BoxFuture<'static, Result<Bytes, String>> {
+    ) -> BoxFuture<'static, Result<Bytes, HandlerError>> {
         let member = self.member.get().and_then(Weak::upgrade);
         let runtime = self.runtime.clone();
         Box::pin(async move {
@@ -160,9 +159,7 @@ impl PeerHandler for PeerService {
                 | PeerCall::HashKv
                 | PeerCall::LeaseRenew
                 | PeerCall::LeaseTimeToLive
-                | PeerCall::ChangeMembership => {
-                    runtime.spawn(response).await.map_err(|error| error.to_string())?
-                }
+                | PeerCall::ChangeMembership => runtime.spawn(response).await?,
             }
         })
     }

@@ -50,23 +50,21 @@ const WEAK: &[&str] = &[
     "TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA256",
 ];
 
-fn find(name: &str) -> Result<SupportedCipherSuite, String> {
+fn find(name: &str) -> Result<SupportedCipherSuite, TlsError> {
     if let Some((_, suite)) = KNOWN.iter().find(|(known, _)| *known == name) {
         return Ok(*suite);
     }
     if WEAK.contains(&name) {
-        return Err(format!(
-            "TLS cipher suite {name:?} is not supported, because it is not secure: remove it from --cipher-suites"
-        ));
+        return Err(TlsError::WeakCipherSuite(name.to_owned()));
     }
-    Err(format!("unexpected TLS cipher suite {name:?}"))
+    Err(TlsError::UnknownCipherSuite(name.to_owned()))
 }
 
 /// Validates cipher suite names.
 ///
 /// # Errors
 /// etcd's message for an unknown name, or advice to remove an insecure suite.
-pub fn check_names(names: &[String]) -> Result<(), String> {
+pub fn check_names(names: &[String]) -> Result<(), TlsError> {
     names.iter().try_for_each(|name| find(name).map(|_| ()))
 }
 
@@ -98,11 +96,11 @@ mod tests {
         let names = |names: &[&str]| names.iter().map(ToString::to_string).collect::<Vec<_>>();
         assert_eq!(check_names(&names(&["TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"])), Ok(()));
         assert_eq!(
-            check_names(&names(&["a"])),
-            Err("unexpected TLS cipher suite \"a\"".to_owned())
+            check_names(&names(&["a"])).unwrap_err().to_string(),
+            "unexpected TLS cipher suite \"a\""
         );
         let weak = check_names(&names(&["TLS_RSA_WITH_AES_128_CBC_SHA"]));
-        assert!(weak.is_err_and(|text| text.contains("remove it")));
+        assert!(weak.is_err_and(|error| error.to_string().contains("remove it")));
     }
 
     #[test]

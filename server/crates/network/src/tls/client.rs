@@ -50,7 +50,7 @@ impl ClientTls {
                     let path = |path: &Option<std::path::PathBuf>| {
                         path.as_ref().map(|path| path.display().to_string()).unwrap_or_default()
                     };
-                    return Err(TlsError(format!(
+                    return Err(TlsError::Settings(format!(
                         "ClientKeyFile and ClientCertFile must both be present or both absent: \
                          key: {}, cert: {}]",
                         path(key),

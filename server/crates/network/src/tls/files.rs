@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 
+use super::TlsError;
 use super::text::open_error;
 
 /// A file younger than this is always reread, because two writes in one clock tick have the same timestamp.
@@ -49,7 +50,7 @@ impl FileStamp {
     }
 }
 
-type Parse<T> = Box<dyn Fn(&[Vec<u8>]) -> Result<T, String> + Send + Sync>;
+type Parse<T> = Box<dyn Fn(&[Vec<u8>]) -> Result<T, TlsError> + Send + Sync>;
 
 /// A value parsed from a set of files.
 pub(super) struct WatchedFiles<T> {
@@ -73,8 +74,8 @@ impl<T: Send + Sync + 'static> WatchedFiles<T> {
     /// Go's message if a file cannot be read, or the error from `parse`.
     pub(super) fn open(
         paths: Vec<PathBuf>,
-        parse: impl Fn(&[Vec<u8>]) -> Result<T, String> + Send + Sync + 'static,
-    ) -> Result<Self, String> {
+        parse: impl Fn(&[Vec<u8>]) -> Result<T, TlsError> + Send + Sync + 'static,
+    ) -> Result<Self, TlsError> {
         let (stamps, is_settled) = stat(&paths);
         let contents = read(&paths)?;
         let value = Arc::new(parse(&contents)?);
@@ -125,12 +126,12 @@ impl<T: Send + Sync + 'static> WatchedFiles<T> {
         &self,
         current: &Version<T>,
         is_known: bool,
-        error: &str,
+        error: &TlsError,
     ) -> (Vec<Vec<u8>>, Arc<T>) {
         if !is_known {
             tracing::warn!(
                 files = ?self.paths,
-                error,
+                error = error.to_string(),
                 "failed to read changed TLS files; keeping the previous ones"
             );
         }
@@ -145,16 +146,19 @@ fn stat(paths: &[PathBuf]) -> (Vec<FileStamp>, bool) {
     (stamps, is_settled)
 }
 
-fn read(paths: &[PathBuf]) -> Result<Vec<Vec<u8>>, String> {
-    paths.iter().map(|path| std::fs::read(path).map_err(|error| open_error(path, &error))).collect()
+fn read(paths: &[PathBuf]) -> Result<Vec<Vec<u8>>, TlsError> {
+    let unreadable = |path, error| TlsError::Unreadable(open_error(path, &error));
+    paths.iter().map(|path| std::fs::read(path).map_err(|error| unreadable(path, error))).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn number(contents: &[Vec<u8>]) -> Result<u32, String> {
-        String::from_utf8_lossy(&contents[0]).parse().map_err(|_| "no number".to_owned())
+    fn number(contents: &[Vec<u8>]) -> Result<u32, TlsError> {
+        String::from_utf8_lossy(&contents[0])
+            .parse()
+            .map_err(|_| TlsError::Settings("no number".into()))
     }
 
     #[test]
@@ -180,6 +184,6 @@ mod tests {
         let Err(error) = WatchedFiles::open(vec![PathBuf::from("/nowhere/a.pem")], number) else {
             panic!("there is no such file");
         };
-        assert_eq!(error, "open /nowhere/a.pem: no such file or directory");
+        assert_eq!(error.to_string(), "open /nowhere/a.pem: no such file or directory");
     }
 }

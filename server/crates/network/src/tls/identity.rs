@@ -10,6 +10,7 @@ use rustls::client::ResolvesClientCert;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 
+use super::TlsError;
 use super::files::WatchedFiles;
 
 /// A certificate and its key, reloaded when their files change.
@@ -22,11 +23,11 @@ impl Identity {
     ///
     /// # Errors
     /// Go's message if a file cannot be read, or the key does not match the certificate.
-    pub(super) fn open(cert_file: &Path, key_file: &Path) -> Result<Self, String> {
+    pub(super) fn open(cert_file: &Path, key_file: &Path) -> Result<Self, TlsError> {
         let paths: Vec<PathBuf> = vec![cert_file.to_owned(), key_file.to_owned()];
         Ok(Self {
             watched: WatchedFiles::open(paths, |contents| {
-                certified_key(&contents[0], &contents[1])
+                Ok(certified_key(&contents[0], &contents[1])?)
             })?,
         })
     }

@@ -23,6 +23,7 @@ mod trust;
 
 use std::path::Path;
 
+use metastore_certificates::ParseError;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
@@ -34,6 +35,32 @@ pub use server::{AcceptedConnection, Endpoint, Remote, ServerTls};
 pub use settings::{TlsSettings, TlsVersion};
 pub use text::{handshake_error, open_error};
 
+/// A TLS configuration error, or a revoked certificate.
+#[derive(Debug, PartialEq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum TlsError {
+    #[error("{0}")]
+    Unreadable(String),
+    #[error(transparent)]
+    Parse(#[from] ParseError),
+    #[error("x509: malformed crl: {0}")]
+    RevocationList(String),
+    #[error("transport: certificate serial {0} revoked")]
+    Revoked(String),
+    #[error("unexpected TLS version {0:?} (must be one of: TLS1.2, TLS1.3)")]
+    UnknownVersion(String),
+    #[error("unexpected TLS cipher suite {0:?}")]
+    UnknownCipherSuite(String),
+    #[error(
+        "TLS cipher suite {0:?} is not supported, because it is not secure: remove it from --cipher-suites"
+    )]
+    WeakCipherSuite(String),
+    #[error(transparent)]
+    Rustls(#[from] rustls::Error),
+    #[error("{0}")]
+    Settings(String),
+}
+
 /// The first byte of a TLS handshake. No other protocol that we serve starts with it.
 pub const HANDSHAKE: u8 = 0x16;
 
@@ -42,25 +69,9 @@ pub const HANDSHAKE: u8 = 0x16;
 /// # Errors
 /// A [`TlsError`] if the file is unreadable or contains no valid certificate.
 pub fn common_name(cert_file: &Path) -> Result<String, TlsError> {
-    let contents = std::fs::read(cert_file).map_err(|error| open_error(cert_file, &error))?;
+    let contents = std::fs::read(cert_file)
+        .map_err(|error| TlsError::Unreadable(open_error(cert_file, &error)))?;
     let certificate = CertificateDer::from_pem_slice(&contents)
-        .map_err(|error| format!("tls: failed to parse certificate: {error}"))?;
+        .map_err(|error| ParseError::Certificate(error.to_string()))?;
     Ok(metastore_certificates::Certificate::read(&certificate)?.common_name)
-}
-
-/// A TLS configuration error, with a message for the operator.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct TlsError(pub(crate) String);
-
-impl From<String> for TlsError {
-    fn from(text: String) -> Self {
-        Self(text)
-    }
-}
-
-impl From<rustls::Error> for TlsError {
-    fn from(error: rustls::Error) -> Self {
-        Self(error.to_string())
-    }
 }

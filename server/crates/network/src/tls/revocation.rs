@@ -10,6 +10,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
 use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
+use super::TlsError;
 use super::files::WatchedFiles;
 
 /// Serial numbers of revoked certificates, from a file in DER (as in etcd) or PEM.
@@ -25,7 +26,7 @@ impl Revocations {
         let revocations = Self { path: path.to_owned(), watched: ArcSwapOption::empty() };
         if let Err(error) = revocations.serials() {
             tracing::warn!(
-                error,
+                %error,
                 "the certificate revocation list cannot be read; connections with a certificate \
                  are rejected until it can"
             );
@@ -33,7 +34,7 @@ impl Revocations {
         revocations
     }
 
-    fn serials(&self) -> Result<Arc<HashSet<Vec<u8>>>, String> {
+    fn serials(&self) -> Result<Arc<HashSet<Vec<u8>>>, TlsError> {
         if let Some(watched) = &*self.watched.load() {
             return Ok(watched.get());
         }
@@ -47,34 +48,34 @@ impl Revocations {
     ///
     /// # Errors
     /// etcd's message for a revoked certificate, or the reason why the CRL cannot be read.
-    pub(super) fn check(&self, chain: &[CertificateDer<'_>]) -> Result<(), String> {
+    pub(super) fn check(&self, chain: &[CertificateDer<'_>]) -> Result<(), TlsError> {
         let serials = self.serials()?;
         for certificate in chain {
             let serial = Certificate::read(certificate)?.serial;
             if serials.contains(&serial) {
                 let hexadecimal: String = serial.iter().map(|byte| format!("{byte:02x}")).collect();
-                return Err(format!("transport: certificate serial {hexadecimal} revoked"));
+                return Err(TlsError::Revoked(hexadecimal));
             }
         }
         Ok(())
     }
 }
 
-fn parse(contents: &[u8]) -> Result<HashSet<Vec<u8>>, String> {
+fn parse(contents: &[u8]) -> Result<HashSet<Vec<u8>>, TlsError> {
     let lists = if contents.starts_with(b"-----BEGIN") {
         CertificateRevocationListDer::pem_slice_iter(contents)
             .collect::<Result<Vec<_>, _>>()
-            .map_err(|error| format!("x509: malformed crl: {error}"))?
+            .map_err(|error| TlsError::RevocationList(error.to_string()))?
     } else {
         vec![CertificateRevocationListDer::from(contents.to_vec())]
     };
     if lists.is_empty() {
-        return Err("x509: malformed crl: no list in the file".to_owned());
+        return Err(TlsError::RevocationList("no list in the file".to_owned()));
     }
     let mut serials = HashSet::new();
     for list in &lists {
         let (_, list) = CertificateRevocationList::from_der(list)
-            .map_err(|error| format!("x509: malformed crl: {error}"))?;
+            .map_err(|error| TlsError::RevocationList(error.to_string()))?;
         serials.extend(
             list.iter_revoked_certificates()
                 .map(|revoked| significant(revoked.raw_serial()).to_vec()),

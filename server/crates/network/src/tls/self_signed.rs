@@ -53,7 +53,7 @@ pub fn generate(
     let generated =
         GeneratedCertificate { cert_file: dir.join("cert.pem"), key_file: dir.join("key.pem") };
     if years == 0 {
-        return Err(TlsError(
+        return Err(TlsError::Settings(
             "selfSignedCertValidity is invalid,it should be greater than 0".to_owned(),
         ));
     }
@@ -61,7 +61,7 @@ pub fn generate(
         return Ok(generated);
     }
     let failed = |error: &dyn std::fmt::Display| {
-        TlsError(format!("cannot generate a certificate in {}: {error}", dir.display()))
+        TlsError::Settings(format!("cannot generate a certificate in {}: {error}", dir.display()))
     };
     let years = u32::try_from(years).map_err(|error| failed(&error))?;
     let not_after = SystemTime::now()

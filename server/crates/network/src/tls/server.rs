@@ -95,7 +95,7 @@ pub(super) fn files(settings: &TlsSettings) -> Result<(&Path, &Path), TlsError> 
             let text = |path: &Option<std::path::PathBuf>| {
                 path.as_ref().map(|path| path.display().to_string()).unwrap_or_default()
             };
-            Err(TlsError(format!(
+            Err(TlsError::Settings(format!(
                 "KeyFile and CertFile must both be present[key: {}, cert: {}]",
                 text(key),
                 text(cert)
@@ -135,7 +135,7 @@ impl ServerTls {
         Ok(Self {
             acceptor: TlsAcceptor::from(Arc::new(config)),
             handshakes: start_handshake_runtime()
-                .map_err(|error| TlsError::from(error.to_string()))?,
+                .map_err(|error| TlsError::Settings(error.to_string()))?,
             revocations: settings.crl_file.as_deref().map(Revocations::new),
             endpoint,
             checks_addresses: false,
@@ -185,7 +185,7 @@ impl ServerTls {
         let certificate = match Certificate::read(&chain[0]) {
             Ok(certificate) => certificate,
             Err(problem) => {
-                self.log_rejection(remote, &problem, None, "", false);
+                self.log_rejection(remote, &problem.to_string(), None, "", false);
                 return None;
             }
         };
@@ -194,7 +194,7 @@ impl ServerTls {
             problem = addresses::check(&certificate, address.ip()).await.err();
         }
         if let (None, Some(revocations)) = (&problem, &self.revocations) {
-            problem = revocations.check(chain).err();
+            problem = revocations.check(chain).err().map(|error| error.to_string());
         }
         if let Some(problem) = problem {
             let server_name = connection.server_name().unwrap_or_default().to_owned();

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use super::TlsError;
+
 /// A configurable TLS version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TlsVersion {
@@ -17,12 +19,12 @@ impl TlsVersion {
     ///
     /// # Errors
     /// etcd's message for any other value.
-    pub fn parse(text: &str) -> Result<Option<Self>, String> {
+    pub fn parse(text: &str) -> Result<Option<Self>, TlsError> {
         match text {
             "" => Ok(None),
             "TLS1.2" => Ok(Some(Self::Tls12)),
             "TLS1.3" => Ok(Some(Self::Tls13)),
-            _ => Err(format!("unexpected TLS version {text:?} (must be one of: TLS1.2, TLS1.3)")),
+            _ => Err(TlsError::UnknownVersion(text.to_owned())),
         }
     }
 }

@@ -77,16 +77,12 @@ impl Trust {
         let authorities = if settings.skips_verification {
             Source::None
         } else if let Some(path) = &settings.trusted_ca_file {
-            Source::File(
-                WatchedFiles::open(vec![path.clone()], |contents| Authorities::read(&contents[0]))
-                    .map_err(|error| {
-                        if error.starts_with("open ") {
-                            error
-                        } else {
-                            format!("{}: {error}", path.display())
-                        }
-                    })?,
-            )
+            let parse = |contents: &[Vec<u8>]| Ok(Authorities::read(&contents[0])?);
+            let watched = WatchedFiles::open(vec![path.clone()], parse);
+            Source::File(watched.map_err(|error| match error {
+                TlsError::Unreadable(_) if !path.is_dir() => error,
+                _ => TlsError::Settings(format!("{}: {error}", path.display())),
+            })?)
         } else {
             Source::System(LazyLock::new(Authorities::of_system))
         };
@@ -123,7 +119,8 @@ impl Trust {
         match &self.authorities {
             Source::File(watched) => watched.get().verify(presented, intermediates, usage, now),
             Source::System(authorities) => authorities.verify(presented, intermediates, usage, now),
-            Source::None => Certificate::read(presented).map_err(VerifyError::Invalid),
+            Source::None => Certificate::read(presented)
+                .map_err(|error| VerifyError::Invalid(error.to_string())),
         }
     }
 }
@@ -139,7 +136,7 @@ impl Allowed {
                     let names: Vec<_> = names.iter().map(|name| format!("{name:?}")).collect();
                     format!("[{}]", names.join(" "))
                 };
-                Err(TlsError(format!(
+                Err(TlsError::Settings(format!(
                     "AllowedCNs and AllowedHostnames are mutually exclusive (cns={}, hostnames={})",
                     quoted(common),
                     quoted(hosts)
