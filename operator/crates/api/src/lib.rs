@@ -9,6 +9,12 @@
 //! * [`MetaStoreTask`]: a one-off operation.
 //! * [`MetaStoreUser`]: a user of a cluster.
 //! * [`conditions`], [`names`]: stable strings that automation may rely on.
+//!
+//! ```
+//! let spec: metastore_operator_api::ClusterSpec = serde_json::from_str("{}")?;
+//! assert_eq!(spec.replicas, 3);
+//! # Ok::<(), serde_json::Error>(())
+//! ```
 
 // False positive: clippy mistakes the repeated `type_` of different print columns for a duplicated attribute.
 #![allow(clippy::duplicated_attributes)]

@@ -77,6 +77,13 @@ const RULES: &[(Part, Rule)] = &[
 ];
 
 /// Decides the next action for a cluster. A pure function.
+///
+/// ```no_run
+/// # fn example(spec: &metastore_operator_api::ClusterSpec, observed: &metastore_operator_core::Observation, now: jiff::Timestamp) {
+/// let decision = metastore_operator_core::decide(spec, observed, now);
+/// println!("{:?}, because {}", decision.action, decision.why);
+/// # }
+/// ```
 pub fn decide(spec: &ClusterSpec, observed: &Observation, now: Timestamp) -> Decision {
     let context = Context::new(spec, observed, now);
     let mut holds: Vec<Step> = Vec::new();

@@ -3,6 +3,13 @@
 //! Defines every StatefulSet, PVC, Service, PodDisruptionBudget, Certificate and Job, and the server's configuration
 //! file. Does no I/O. Objects are built with k8s-openapi types, and mixed lists hold them as JSON. The tests compare
 //! them with `tests/snapshots`.
+//!
+//! ```no_run
+//! # use metastore_operator_resources::{Cluster, InvalidOverlay, stateful_set};
+//! # fn example(cluster: &Cluster<'_>) -> Result<(), InvalidOverlay> {
+//! let set = stateful_set(cluster, "main-a1b2c", "running", 1, None)?;
+//! # Ok(()) }
+//! ```
 
 mod config_file;
 mod context;

@@ -53,6 +53,14 @@ const JSON_OVERHEAD_BYTES: usize = 64 * 1024;
 const ONE_CHUNK_BYTES_MAX: usize = 2048;
 
 /// The gateway of a member.
+///
+/// ```no_run
+/// # use metastore_gateway::{Limits, json::Gateway};
+/// # use metastore_grpc::{RequestBody, in_process::Callee};
+/// # async fn example(services: impl Callee, limits: Limits, request: http::Request<RequestBody>) {
+/// let response = Gateway::new(services, limits, 100).call(request).await;
+/// # }
+/// ```
 #[derive(Clone)]
 pub struct Gateway<S> {
     services: S,
