@@ -13,6 +13,7 @@ use metastore_keyspace::auto_compaction::AutoCompaction;
 use metastore_keyspace::{Keyspace, KeyspaceOptions, State, StateOptions};
 use metastore_member::{Feature, Member, MemberOptions, StateMachine};
 use metastore_options::{self as options, Config, Engine, FEATURE_GATES};
+use metastore_proto::LogIndex;
 use metastore_proto::internal::{Bootstrap, MemberRecord};
 use metastore_raft_log::RaftLog;
 use metastore_replication::{PendingRequests, Replication, ReplicationOptions};
@@ -141,7 +142,7 @@ pub fn state_machine(
     identity: &Identity,
     engines: EngineDirectory,
     tokens: TokenProvider,
-    replayed: Option<u64>,
+    replayed: Option<LogIndex>,
     seed: u64,
 ) -> Result<Arc<StateMachine>, EngineError> {
     let memory = MemoryBudget::from_option(config.memory_budget_bytes);

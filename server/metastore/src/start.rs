@@ -35,6 +35,7 @@ use metastore_member::{LogObserver, Member, StateMachine, repair, reserve, tasks
 use metastore_mirror::Mirror;
 use metastore_network::ListenUrl;
 use metastore_options::Config;
+use metastore_proto::LogIndex;
 use metastore_proto::internal::MembershipCommand;
 use metastore_proto::internal::membership_command::Change;
 use metastore_raft_log::{LogIdentity, LogOptions, RaftLog, RealDisk};
@@ -330,7 +331,7 @@ impl Data {
         );
         let engines = assemble::engines(config, health).map_err(RepairError::from)?;
         let log = open_log(config, &engines, &identity)?;
-        let replayed = log.state().last.map(|last| last.index);
+        let replayed = log.state().last.map(|last| LogIndex(last.index));
         let is_restart = identity.log_exists;
         if !identity.log_exists {
             identity.log_exists = true;

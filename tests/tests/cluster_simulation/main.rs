@@ -748,7 +748,7 @@ impl Simulation {
 
     fn highest_term(&mut self) -> Result<u64, String> {
         let terms = self.invoke_all(&self.running(), |member| {
-            Box::pin(async move { member.replication.consensus.term() })
+            Box::pin(async move { member.replication.consensus.term().0 })
         })?;
         Ok(terms.into_iter().max().unwrap_or_default())
     }

@@ -16,6 +16,7 @@ use metastore_member::peers::Peers;
 use metastore_member::peers::service::{PeerEvent, PeerService};
 use metastore_member::{Member as Server, repair, tasks};
 use metastore_options::{Config, Parsed};
+use metastore_proto::LogIndex;
 use metastore_proto::peer::Vote;
 use metastore_raft_log::repair::has_segments;
 use metastore_raft_log::simulation::SimulatedDisk;
@@ -389,7 +390,7 @@ impl Process {
 
         let tokens = TokenProvider::from_options(&config.auth_token, config.auth_token_ttl)
             .map_err(|error| error.to_string())?;
-        let replayed = last.map(|last| last.index);
+        let replayed = last.map(|last| LogIndex(last.index));
         let state_machine =
             assemble::state_machine(&config, &identity, engines, tokens, replayed, self.seed)
                 .map_err(|error| error.to_string())?;
@@ -477,7 +478,7 @@ async fn report_leadership(member: Arc<Server>, invariants: Arc<Invariants>) {
     while statuses.changed().await.is_ok() {
         let status = statuses.borrow_and_update();
         if status.is_leader {
-            invariants.leads(member.replication.member_id, status.term, &status.voters);
+            invariants.leads(member.replication.member_id, status.term.0, &status.voters);
         }
     }
 }

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
+use metastore_proto::Term;
 use openraft::OptionalSend;
 use openraft::storage::{
     ApplyResponder, EntryResponder, RaftSnapshotBuilder, RaftStateMachine, Snapshot, SnapshotMeta,
@@ -90,14 +91,14 @@ impl FatalReporter {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AppliedTerm {
     /// Term of the last applied entry.
-    pub term: u64,
+    pub term: Term,
     /// Snapshots installed since startup. Their entries were not applied individually.
     snapshots: u64,
 }
 
 impl AppliedTerm {
     /// Returns a copy with the given term.
-    pub fn with_term(self, term: u64) -> Self {
+    pub fn with_term(self, term: Term) -> Self {
         Self { term, ..self }
     }
 
@@ -152,7 +153,7 @@ impl AppliedClock {
 
     pub(crate) fn term(&self) -> AppliedTerm {
         // Load the term first: a reader that sees a snapshot's term must also see the snapshot.
-        let term = self.term.load(Ordering::SeqCst);
+        let term = Term(self.term.load(Ordering::SeqCst));
         AppliedTerm { term, snapshots: self.snapshots.load(Ordering::SeqCst) }
     }
 

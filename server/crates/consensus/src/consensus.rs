@@ -9,6 +9,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bytes::Bytes;
+use metastore_proto::{LogIndex, Term};
 use metastore_raft_log::LogState;
 use openraft::Precondition;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -313,7 +314,7 @@ impl Consensus {
     pub async fn propose_in_term(
         &self,
         command: Bytes,
-        term: u64,
+        term: Term,
     ) -> Result<LogPosition, ProposeError> {
         let inner = &*self.inner;
         self.wait_confirmed().await.map_err(|leader| ProposeError::NotLeader { leader })?;
@@ -322,7 +323,7 @@ impl Consensus {
         inner
             .raft
             .write(Command(command))
-            .with_leader(CommittedLeaderId::new(term))
+            .with_leader(CommittedLeaderId::new(term.0))
             .responder(responder)
             .await
             .map_err(|_| ProposeError::Stopped)?;
@@ -505,7 +506,7 @@ impl Consensus {
         let applied = inner.applied.position()?;
         let is_only_member = role.sole_voter && inner.leadership.membership().nodes().count() == 1;
         (is_only_member && applied.term == role.term)
-            .then_some(ReadIndex { index: Some(applied), term: role.term })
+            .then_some(ReadIndex { index: Some(applied), term: Term(role.term) })
     }
 
     /// Waits until `position` has been applied locally. Use a timeout: this never returns if consensus stops first.
@@ -521,19 +522,18 @@ impl Consensus {
     }
 
     /// Index of the last applied entry, or 0.
-    pub fn applied_index(&self) -> u64 {
-        self.inner.applied.index().unwrap_or(0)
+    pub fn applied_index(&self) -> LogIndex {
+        LogIndex(self.inner.applied.index().unwrap_or(0))
     }
 
     /// The commit index, or 0.
-    pub fn committed_index(&self) -> u64 {
-        let committed = self.inner.leadership.committed();
-        committed.map_or(0, |position| position.index)
+    pub fn committed_index(&self) -> LogIndex {
+        LogIndex(self.inner.leadership.committed().map_or(0, |position| position.index))
     }
 
     /// The current term. Takes tens of nanoseconds.
-    pub fn term(&self) -> u64 {
-        self.inner.leadership.role().term
+    pub fn term(&self) -> Term {
+        Term(self.inner.leadership.role().term)
     }
 
     /// Returns [`ConsensusStatus::leader`] without copying the rest of the status.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use metastore_proto::Term;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::{RaftDataMetrics, RaftServerMetrics};
@@ -274,7 +275,7 @@ impl Leadership {
         let learners: BTreeSet<u64> = membership.membership().learner_ids().collect();
         let data = self.data.borrow_watched();
         ConsensusStatus {
-            term: role.term,
+            term: Term(role.term),
             leader,
             is_leader: role.is_leader && leader == Some(self.member),
             is_learner: learners.contains(&self.member),

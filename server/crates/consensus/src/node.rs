@@ -583,7 +583,7 @@ impl PeriodicWork {
             self.counters.leader_changes.fetch_add(1, Ordering::Relaxed);
             tracing::info!(
                 leader = format_args!("{leader:x}"),
-                term = status.term,
+                term = status.term.0,
                 "the cluster has a leader"
             );
         }

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use metastore_proto::Term;
 use tokio::sync::mpsc;
 
 use crate::apply::RaftNode;
@@ -99,13 +100,13 @@ async fn round(context: &RoundContext) -> Result<ReadIndex, ReadIndexError> {
         let timeout = 2 * context.timeout;
         let read = context.peers.read_index(leader, timeout).await?;
         // Readers wait only for the index, which this member may have applied with another entry.
-        context.invariants.check_leader(read.term, read.index);
+        context.invariants.check_leader(read.term.0, read.index);
         read
     };
     // The response can race with a leader change and come from the old leader (etcd #20418), so check afterwards.
     let after = context.leadership.role();
     let unchanged = after.term == before.term && after.leader == before.leader;
-    if !unchanged || read_index.term != before.term {
+    if !unchanged || read_index.term.0 != before.term {
         return Err(ReadIndexError::LeaderChanged);
     }
     Ok(read_index)
@@ -131,5 +132,9 @@ async fn confirm_with_quorum(
         query.await.map_err(|_| ReadIndexError::Stopped)?.ok_or(ReadIndexError::LeaderChanged)?;
     let confirmed =
         context.peers.quorum_confirms(&membership, vote, method::CONFIRM_LEADER, context.timeout);
-    if confirmed.await { Ok(ReadIndex { index, term }) } else { Err(ReadIndexError::TimedOut) }
+    if confirmed.await {
+        Ok(ReadIndex { index, term: Term(term) })
+    } else {
+        Err(ReadIndexError::TimedOut)
+    }
 }

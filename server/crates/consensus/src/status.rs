@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use metastore_proto::Term;
+
 use crate::state_machine::LogPosition;
 
 /// The response to [`crate::Consensus::read_index`].
@@ -11,14 +13,14 @@ pub struct ReadIndex {
     /// A read is linearizable once this position is applied. Pass it to [`crate::Consensus::wait_applied`].
     pub index: Option<LogPosition>,
     /// Term in which the leader responded.
-    pub term: u64,
+    pub term: Term,
 }
 
 /// A member's view of its cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConsensusStatus {
     /// The current term.
-    pub term: u64,
+    pub term: Term,
     /// The leader, or `None` if it is unknown or has been out of contact for an election timeout. On the leader
     /// itself, that means contact with a quorum.
     pub leader: Option<u64>,

@@ -17,11 +17,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use metastore_proto::RequestError;
 use metastore_proto::internal::command::Request;
 use metastore_proto::internal::cutover_step::Step;
 use metastore_proto::internal::mirror_state::Stage;
 use metastore_proto::internal::{CutoverStep, MirrorBatch, MirrorHealth, MirrorState as Record};
+use metastore_proto::{LogIndex, RequestError, Term};
 use metastore_replication::LEADERLESS_ELECTIONS_MAX;
 use metastore_store::engine::{EngineError, Table};
 use metastore_store::{Applier, Reader};
@@ -65,7 +65,7 @@ pub struct MirrorTracker {
     /// The source endpoint that members should try last, or empty.
     busy_endpoint: ArcSwap<String>,
     /// The last log index at startup. Leader reports up to it are stale.
-    replayed: Option<u64>,
+    replayed: Option<LogIndex>,
 }
 
 impl MirrorTracker {
@@ -73,7 +73,7 @@ impl MirrorTracker {
     ///
     /// # Errors
     /// [`EngineError`] if the read fails or the row is corrupt.
-    pub fn load(reader: &Reader, replayed: Option<u64>) -> Result<Self, EngineError> {
+    pub fn load(reader: &Reader, replayed: Option<LogIndex>) -> Result<Self, EngineError> {
         let mirror = Self {
             record: ArcSwap::default(),
             is_mirroring: AtomicBool::new(false),
@@ -158,7 +158,7 @@ impl MirrorTracker {
 
     /// Maps our `local_term` Raft term to the term that clients see. That must never decrease for the same cluster id, or
     /// some clients would reject this cluster.
-    pub fn term(&self, local_term: u64) -> u64 {
+    pub fn term(&self, Term(local_term): Term) -> u64 {
         match &**self.record.load() {
             None => local_term,
             Some(record) if record.stage() == Stage::Authoritative => {
@@ -225,7 +225,12 @@ impl MirrorTracker {
     }
 
     /// Applies the status in the entry at `index`: the leader's report, the busy endpoint, and any offer to lead.
-    pub(crate) fn record_status(&self, applier: &mut Applier, batch: &MirrorBatch, index: u64) {
+    pub(crate) fn record_status(
+        &self,
+        applier: &mut Applier,
+        batch: &MirrorBatch,
+        index: LogIndex,
+    ) {
         if batch.candidate != 0 {
             self.candidate.send_replace(batch.candidate);
         }
@@ -265,7 +270,7 @@ impl MirrorTracker {
     }
 
     /// Applies a cutover step from an entry of term `own_term`. Returns false if the step is out of order and ignored.
-    pub(crate) fn apply(&self, applier: &mut Applier, step: &CutoverStep, own_term: u64) -> bool {
+    pub(crate) fn apply(&self, applier: &mut Applier, step: &CutoverStep, own_term: Term) -> bool {
         let mut record = match self.record() {
             Some(record) => record,
             // A cluster that has never been a mirror can become one, too.
@@ -289,7 +294,7 @@ impl MirrorTracker {
         if step.step() == Step::Begin {
             // Clients have already seen this term.
             record.term = self.term(own_term);
-            record.own_term = own_term;
+            record.own_term = own_term.0;
             record.cutover_id = step.cutover_id;
             record.is_rollback = step.is_rollback;
             if step.is_rollback {
@@ -303,7 +308,7 @@ impl MirrorTracker {
             (Step::Abort, true) | (Step::End, false) => Stage::Authoritative,
         });
         if step.step() == Step::End {
-            record.own_term = own_term;
+            record.own_term = own_term.0;
             record.last_revision = match record.stage() {
                 Stage::Authoritative => step.last_revision,
                 _ => 0,

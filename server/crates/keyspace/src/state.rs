@@ -8,6 +8,7 @@ use metastore_proto::error_text::EtcdError;
 use metastore_proto::internal::command::Request;
 use metastore_proto::internal::cutover_step::Step;
 use metastore_proto::internal::{Command, MirrorBatch};
+use metastore_proto::{LogIndex, Term};
 use metastore_replication::PendingRequests;
 use metastore_store::engine::{EngineError, SharedEngine};
 use metastore_store::{Applier, Committed, LeaseChange, ReadError, Reader, StoreOptions};
@@ -80,7 +81,7 @@ impl State {
     pub fn open(
         engine: SharedEngine,
         tokens: TokenProvider,
-        replayed: Option<u64>,
+        replayed: Option<LogIndex>,
         pending: PendingRequests<Applied>,
         options: StateOptions,
     ) -> Result<Self, EngineError> {
@@ -206,8 +207,8 @@ impl<'a> Batch<'a> {
     pub fn execute(
         &mut self,
         command: &Command,
-        term: u64,
-        index: u64,
+        term: Term,
+        index: LogIndex,
         is_own: bool,
     ) -> Result<Option<EtcdError>, EngineError> {
         let applied = self.apply(command, term, index)?;
@@ -224,7 +225,12 @@ impl<'a> Batch<'a> {
         Ok(rejection)
     }
 
-    fn apply(&mut self, command: &Command, term: u64, index: u64) -> Result<Applied, EngineError> {
+    fn apply(
+        &mut self,
+        command: &Command,
+        term: Term,
+        index: LogIndex,
+    ) -> Result<Applied, EngineError> {
         let Some(request) = &command.request else {
             return Ok(Ok(CommandOutput::Done));
         };
@@ -262,7 +268,7 @@ impl<'a> Batch<'a> {
             _ => {}
         }
         let started = Instant::now();
-        let result = self.applier.execute(command, term)?;
+        let result = self.applier.execute(command, term.0)?;
         let (took, expected) = (started.elapsed(), self.state.warning_apply_duration);
         if took > expected {
             slow_requests::warn_slow_command(took, expected, command, &result);
@@ -270,7 +276,11 @@ impl<'a> Batch<'a> {
         Ok(result.map(CommandOutput::Store))
     }
 
-    fn apply_mirrored(&mut self, batch: &MirrorBatch, index: u64) -> Result<Applied, EngineError> {
+    fn apply_mirrored(
+        &mut self,
+        batch: &MirrorBatch,
+        index: LogIndex,
+    ) -> Result<Applied, EngineError> {
         // These changes were in flight when this cluster became authoritative.
         if !self.state.mirror.is_mirroring() {
             if self.state.mirror.is_authoritative() && !batch.granted_leases.is_empty() {

@@ -96,7 +96,7 @@ impl Member {
             "version": version::METASTORE_VERSION,
             "is_ready": *self.ready.borrow(),
             "resident_bytes": process::resident_bytes(),
-            "term": status.term,
+            "term": status.term.0,
             "applied_index": self.applied_index(),
             "bytes_in_use": self.keyspace.reader().logical_bytes(),
             "quota_bytes": self.keyspace.space().quota_bytes(),

@@ -21,6 +21,7 @@ use metastore_proto::error_text::EtcdError;
 use metastore_proto::internal::command::Request;
 use metastore_proto::internal::{Command, MemberRecord, MembershipCommand, cutover_step};
 use metastore_proto::version::METASTORE_VERSION;
+use metastore_proto::{LogIndex, Term};
 use metastore_replication::PendingRequests;
 use metastore_store::engine::{EngineError, SharedEngine, Table};
 use metastore_telemetry::metrics::{self, METRICS};
@@ -229,20 +230,23 @@ impl StateMachine {
                 Payload::Command(mut command) => {
                     let is_local = command.origin_member == self.member_id;
                     let kind = command.request.as_ref().map(metrics::request_kind);
-                    let rejection = match command
-                        .request
-                        .take_if(|request| is_cluster_request(request))
-                    {
-                        Some(request) => {
-                            let members = self.directory.apply(batch.applier(), request);
-                            let rejection = members.as_ref().err().copied();
-                            if is_local {
-                                results.push((command.request_id, members));
+                    let rejection =
+                        match command.request.take_if(|request| is_cluster_request(request)) {
+                            Some(request) => {
+                                let members = self.directory.apply(batch.applier(), request);
+                                let rejection = members.as_ref().err().copied();
+                                if is_local {
+                                    results.push((command.request_id, members));
+                                }
+                                rejection
                             }
-                            rejection
-                        }
-                        None => batch.execute(&command, position.term, position.index, is_local)?,
-                    };
+                            None => batch.execute(
+                                &command,
+                                Term(position.term),
+                                LogIndex(position.index),
+                                is_local,
+                            )?,
+                        };
                     observe_apply(kind, rejection, &mut before);
                 }
                 Payload::Membership(command) => {

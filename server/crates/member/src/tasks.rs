@@ -10,12 +10,12 @@ use futures::future::BoxFuture;
 use metastore_keyspace::auth::Credentials;
 use metastore_keyspace::auto_compaction;
 use metastore_keyspace::lease::leadership;
-use metastore_proto::RequestError;
 use metastore_proto::etcdserverpb::LeaseCheckpointRequest;
 use metastore_proto::internal::command::Request;
 use metastore_proto::internal::cutover_step::Step;
 use metastore_proto::internal::mirror_state::Stage;
 use metastore_proto::internal::{Bootstrap, CutoverStep, MemberPublish};
+use metastore_proto::{RequestError, Term};
 use metastore_replication::contacts;
 use metastore_store::EngineError;
 use metastore_telemetry::log::Level;
@@ -130,13 +130,13 @@ pub async fn monitor_leadership(member: Arc<Member>, bootstrap: Option<Bootstrap
                 tracing::info!(
                     "local-member-id" = format!("{:x}", member.replication.member_id),
                     leader = leader.map(|id| format!("{id:x}")),
-                    term,
+                    term = term.0,
                     "elected leader"
                 );
             } else {
                 tracing::warn!(
                     "local-member-id" = format!("{:x}", member.replication.member_id),
-                    term,
+                    term = term.0,
                     "lost leader"
                 );
             }
@@ -170,7 +170,7 @@ fn record_leadership(member: &Member, lost_leader_at: Option<tokio::time::Instan
     event(Level::Info, format!("{id:x} became leader{gap}"));
 }
 
-async fn begin_leadership(member: &Arc<Member>, term: u64, bootstrap: Option<Bootstrap>) {
+async fn begin_leadership(member: &Arc<Member>, term: Term, bootstrap: Option<Bootstrap>) {
     let mut status = member.replication.watch_status();
     let mirror = member.keyspace.mirror();
     let duties = async {
@@ -189,7 +189,7 @@ async fn begin_leadership(member: &Arc<Member>, term: u64, bootstrap: Option<Boo
 
 /// Aborts a rollback that an earlier leader started, so this cluster stays authoritative. This needs no connection to
 /// the other cluster.
-async fn abort_stale_rollback(member: &Member, term: u64) {
+async fn abort_stale_rollback(member: &Member, term: Term) {
     let (replication, keyspace) = (&member.replication, &member.keyspace);
     while replication.term() == term && !replication.is_stopping() {
         // Make sure that everything from earlier leaders has been applied.
@@ -211,7 +211,7 @@ async fn abort_stale_rollback(member: &Member, term: u64) {
     }
 }
 
-async fn lead(member: &Arc<Member>, term: u64, bootstrap: Option<Bootstrap>) {
+async fn lead(member: &Arc<Member>, term: Term, bootstrap: Option<Bootstrap>) {
     let extend = member.replication.election_timeout();
     if !leadership::begin_leadership(
         &member.replication.consensus,

@@ -17,7 +17,6 @@ use metastore_grpc::{ResponseBody, Rpc, rpc};
 use metastore_keyspace::CommandOutput;
 use metastore_keyspace::auth::AuthApplied;
 use metastore_keyspace::authority::{Source, source_requests};
-use metastore_proto::RequestError;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::{
     AlarmResponse, AuthEnableResponse, AuthUserAddRequest, AuthUserChangePasswordRequest,
@@ -28,6 +27,7 @@ use metastore_proto::etcdserverpb::{
 };
 use metastore_proto::internal::command::Request;
 use metastore_proto::retry::is_lost;
+use metastore_proto::{LogIndex, RequestError};
 use metastore_store::CommandResponse;
 use parking_lot::Mutex;
 use prost::Message;
@@ -391,7 +391,7 @@ impl SourceCluster {
         // All of these responses consist only of a header.
         let response: AuthEnableResponse = self.invoke(rpc, request).await?;
         let revision = revision_of(response.header.as_ref());
-        let applied = AuthApplied { index: 0, auth_revision: 0, revision };
+        let applied = AuthApplied { index: LogIndex(0), auth_revision: 0, revision };
         Ok((CommandOutput::Auth(applied), revision))
     }
 }

@@ -3,8 +3,8 @@
 use std::future::Future;
 use std::time::Duration;
 
-use metastore_proto::RequestError;
 use metastore_proto::error_text::EtcdError;
+use metastore_proto::{RequestError, Term};
 
 use super::peer_call::{LeaderCallError, LeaderOnlyRequest, PeerResponse};
 use super::{LEADER_RETRY_INTERVAL, Replication};
@@ -19,7 +19,7 @@ pub trait LeaderOnlyHandler<Req: LeaderOnlyRequest>: Sync {
 }
 
 /// The leader and its term.
-type Leadership = (Option<u64>, u64);
+type Leadership = (Option<u64>, Term);
 
 impl Replication {
     /// Sends a request to the leader, waiting for one to be elected if necessary. Retries after a leader change or a

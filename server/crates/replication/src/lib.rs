@@ -26,6 +26,7 @@ pub use metastore_consensus::completion::Mailbox;
 use metastore_consensus::state_machine::LogPosition;
 pub use metastore_consensus::{Consensus, ConsensusStatus, ReadIndexError};
 use metastore_proto::error_text::EtcdError;
+use metastore_proto::{LogIndex, Term};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -119,7 +120,7 @@ impl Replication {
     }
 
     /// The current term. Cheap.
-    pub fn term(&self) -> u64 {
+    pub fn term(&self) -> Term {
         self.consensus.term()
     }
 
@@ -211,9 +212,7 @@ impl Replication {
 
     /// The local commit index, with the current term.
     pub fn committed(&self) -> Option<LogPosition> {
-        let term = self.term();
-        let index = self.consensus.committed_index();
-        Some(LogPosition { term, index })
+        Some(LogPosition { term: self.term().0, index: self.consensus.committed_index().0 })
     }
 
     /// Waits until the current commit index has been applied locally.
@@ -225,8 +224,8 @@ impl Replication {
     ///
     /// # Errors
     /// [`EtcdError::Timeout`] after [`Self::request_timeout`].
-    pub async fn wait_applied(&self, index: u64) -> Result<(), EtcdError> {
-        let applied = self.consensus.wait_applied(Some(LogPosition { term: 0, index }));
+    pub async fn wait_applied(&self, index: LogIndex) -> Result<(), EtcdError> {
+        let applied = self.consensus.wait_applied(Some(LogPosition { term: 0, index: index.0 }));
         tokio::time::timeout(self.request_timeout(), applied).await.map_err(|_| EtcdError::Timeout)
     }
 
@@ -252,7 +251,7 @@ impl Replication {
     /// [`EtcdError::RequestTooManyRequests`]. The client should back off and retry.
     pub fn check_backlog(&self, entries_max: u64) -> Result<(), EtcdError> {
         let backlog =
-            self.consensus.committed_index().saturating_sub(self.consensus.applied_index());
+            self.consensus.committed_index().0.saturating_sub(self.consensus.applied_index().0);
         if backlog <= entries_max {
             return Ok(());
         }

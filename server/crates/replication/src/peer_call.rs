@@ -2,11 +2,11 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use metastore_consensus::{PeerError, ProposeError};
-use metastore_proto::RequestError;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::{LeaseKeepAliveResponse, LeaseTimeToLiveResponse};
 use metastore_proto::internal::MembershipCommand;
 use metastore_proto::peer::{LeaseRenewRequest, LeaseTtlRequest};
+use metastore_proto::{RequestError, Term};
 use prost::Message;
 
 /// The calls between members.
@@ -63,9 +63,9 @@ impl PeerCall {
 }
 
 /// Encodes a proposal that only the leader of `term` may accept.
-pub(crate) fn encode_proposal(term: u64, command: &Bytes) -> Bytes {
+pub(crate) fn encode_proposal(term: Term, command: &Bytes) -> Bytes {
     let mut body = BytesMut::with_capacity(size_of::<u64>() + command.len());
-    body.put_u64(term);
+    body.put_u64(term.0);
     body.put_slice(command);
     body.freeze()
 }
@@ -74,8 +74,8 @@ pub(crate) fn encode_proposal(term: u64, command: &Bytes) -> Bytes {
 ///
 /// # Errors
 /// A message if the body is shorter than the 8-byte term.
-pub fn decode_proposal(mut body: Bytes) -> Result<(u64, Bytes), bytes::TryGetError> {
-    Ok((body.try_get_u64()?, body))
+pub fn decode_proposal(mut body: Bytes) -> Result<(Term, Bytes), bytes::TryGetError> {
+    Ok((Term(body.try_get_u64()?), body))
 }
 
 /// A request that only the leader can serve. It is forwarded as a protobuf message.

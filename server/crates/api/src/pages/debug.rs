@@ -61,7 +61,7 @@ fn variables(member: &Member) -> HttpResponse {
         "memory": { "resident_bytes": process::resident_bytes() },
         "raft.status": {
             "id": hex(member.replication.member_id),
-            "term": status.term,
+            "term": status.term.0,
             "commit": committed.max(applied),
             "lead": hex(status.leader.unwrap_or(0)),
             "raftState": state,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use metastore_proto::peer;
+use metastore_proto::{Term, peer};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest,
     VoteRequest, VoteResponse,
@@ -238,7 +238,7 @@ fn read_index_to_message(response: Result<ReadIndex, ReadIndexError>) -> peer::R
     };
     peer::ReadIndexResponse {
         outcome: outcome.into(),
-        term: response.map_or(0, |read| read.term),
+        term: response.map_or(0, |read| read.term.0),
         index: response
             .ok()
             .and_then(|read| read.index)
@@ -253,7 +253,7 @@ pub(crate) fn read_index_from_message(
     match message.outcome() {
         Outcome::Ok => Ok(ReadIndex {
             index: message.index.map(|index| position(log_id_from_message(index))),
-            term: message.term,
+            term: Term(message.term),
         }),
         Outcome::NoLeader => Err(ReadIndexError::NoLeader),
         Outcome::LeaderChanged => Err(ReadIndexError::LeaderChanged),

@@ -286,7 +286,7 @@ impl Cluster {
             let mut all = self.members.values().map(|member| member.toy.commands());
             let first = all.next()?;
             let applied: BTreeSet<u64> =
-                self.members.values().map(|member| member.consensus.applied_index()).collect();
+                self.members.values().map(|member| member.consensus.applied_index().0).collect();
             (applied.len() == 1 && all.all(|other| other == first)).then_some(())
         })
         .await;

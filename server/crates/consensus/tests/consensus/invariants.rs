@@ -173,7 +173,7 @@ async fn a_member_stops_when_its_leader_has_diverged() {
         cluster.wipe(member);
         let path = cluster.directory.path().join(format!("{member}/log"));
         let log = new_log(&path, member, [1, 2, 3].into());
-        vote(&log, term + 10, member, false);
+        vote(&log, term.0 + 10, member, false);
         log.close();
         cluster.start(member);
     }

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use metastore_consensus::{ProposeError, ReadIndexError, form_cluster};
+use metastore_proto::Term;
 
 use super::cluster::{Cluster, eventually, open_log, test_options, with_timeout};
 
@@ -65,7 +66,8 @@ async fn a_proposal_for_another_term_is_rejected() {
     let consensus = cluster.consensus(1);
     let term = consensus.term();
     consensus.propose_in_term(Bytes::from_static(b"now"), term).await.unwrap();
-    let rejected = consensus.propose_in_term(Bytes::from_static(b"then"), term - 1).await.err();
+    let rejected =
+        consensus.propose_in_term(Bytes::from_static(b"then"), Term(term.0 - 1)).await.err();
     assert_eq!(rejected, Some(ProposeError::NotLeader { leader: None }));
     assert_eq!(cluster.read(1).await, ["now"]);
 }
@@ -78,7 +80,8 @@ async fn a_stopped_member_returns_stopped() {
     let proposed = with_timeout("a response", consensus.propose(Bytes::from_static(b"late"))).await;
     assert!(matches!(proposed.err(), Some(ProposeError::Stopped | ProposeError::NotLeader { .. })));
     let in_term =
-        with_timeout("a response", consensus.propose_in_term(Bytes::from_static(b"late"), 1)).await;
+        with_timeout("a response", consensus.propose_in_term(Bytes::from_static(b"late"), Term(1)))
+            .await;
     assert_eq!(in_term.err(), Some(ProposeError::Stopped));
     let read = with_timeout("a response", consensus.quorum_read_index()).await;
     assert_eq!(read.err(), Some(ReadIndexError::Stopped));

@@ -342,7 +342,7 @@ async fn a_distant_leader_accepts_writes_after_being_idle() {
                 elapsed < limit + 2 * round_trip + IMMEDIATE,
                 "{elapsed:?}; round trip {round_trip:?}, random_seed = {seed}"
             );
-            let now = consensus.status().term;
+            let now = consensus.status().term.0;
             assert!(
                 [0, now].contains(&term),
                 "another leader; round trip {round_trip:?}, random_seed = {seed}"
@@ -361,7 +361,7 @@ async fn distant_members_do_not_keep_splitting_the_vote() {
         let pipes = Arc::new(Pipes { latency: Duration::from_millis(400), ..Pipes::default() });
         let members = start_three(directory.path(), &pipes, &Arc::default(), seed).await;
         let term = members[&agreed_leader(&members).await].0.term();
-        assert!(term < 8, "term {term}; random_seed = {seed}");
+        assert!(term.0 < 8, "term {term}; random_seed = {seed}");
         for (consensus, _) in members.values() {
             consensus.shutdown().await;
         }
@@ -644,7 +644,7 @@ async fn a_member_that_needs_a_snapshot_gets_one_while_clients_write() {
     let (late, toy) = &members[&behind];
     *pipes.inbound_blocked.lock() = Some(behind);
     let writing = write_continuously(consensus);
-    let missed = late.applied_index();
+    let missed = late.applied_index().0;
     eventually("what the member needs is no longer in the log", || {
         consensus.log_state().purged.filter(|purged| purged.index > missed)
     })
@@ -653,7 +653,7 @@ async fn a_member_that_needs_a_snapshot_gets_one_while_clients_write() {
     *pipes.inbound_blocked.lock() = None;
     eventually("the member keeps up", || {
         let installed = toy.installed.load(Ordering::Relaxed) > 0;
-        (installed && late.applied_index() + 20 > consensus.applied_index()).then_some(())
+        (installed && late.applied_index().0 + 20 > consensus.applied_index().0).then_some(())
     })
     .await;
     tokio::time::sleep(Duration::from_secs(10)).await;
@@ -679,7 +679,7 @@ async fn a_snapshot_needs_no_new_connection() {
     *pipes.cut.lock() = Some((leader, behind));
     let writing = write_continuously(&members[&leader].0);
     eventually("what the member needs is no longer in the log", || {
-        members[&next].0.log_state().purged.filter(|purged| purged.index > late.applied_index())
+        members[&next].0.log_state().purged.filter(|purged| purged.index > late.applied_index().0)
     })
     .await;
     writing.abort();
@@ -703,7 +703,7 @@ async fn a_stalled_snapshot_does_not_block_the_next_one() {
     let (behind, next) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     *pipes.inbound_blocked.lock() = Some(behind);
     let writing = write_continuously(consensus);
-    let missed = members[&behind].0.applied_index();
+    let missed = members[&behind].0.applied_index().0;
     eventually("what the member needs is no longer in the log", || {
         consensus.log_state().purged.filter(|purged| purged.index > missed)
     })

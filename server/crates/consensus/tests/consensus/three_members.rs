@@ -29,7 +29,7 @@ async fn three_members_elect_replicate_forward_and_read_everywhere() {
     for member in 1..=3 {
         let read = with_timeout("a read", cluster.read(member)).await;
         assert_eq!(read, ["direct", "forwarded"]);
-        assert!(cluster.consensus(member).applied_index() >= index);
+        assert!(cluster.consensus(member).applied_index().0 >= index);
     }
     let progress = cluster.consensus(leader).progress();
     assert_eq!(progress.len(), 2);

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use arc_swap::ArcSwap;
 use metastore_auth::password::BcryptCost;
 use metastore_auth::{AuthState, Change, Identity, LeaseKeys, TokenChange, changes_auth};
+use metastore_proto::LogIndex;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::internal::command::Request;
 use metastore_proto::internal::{Command, UserTable};
@@ -33,7 +34,7 @@ pub struct AuthManager {
     hashing: Arc<Semaphore>,
     /// The last log index at startup. Entries up to it may be replays and issue no tokens, because a restart
     /// invalidates all tokens.
-    replayed: Option<u64>,
+    replayed: Option<LogIndex>,
     started: Instant,
 }
 
@@ -45,13 +46,13 @@ enum Identification {
     Invalid,
     /// The token refers to a log entry that this member has not applied yet.
     NotApplied {
-        index: u64,
+        index: LogIndex,
     },
 }
 
 impl AuthManager {
     /// Creates a manager without users; call [`AuthManager::load`] next. `replayed` is the last log index at startup.
-    pub fn new(tokens: TokenProvider, bcrypt_cost: u64, replayed: Option<u64>) -> Self {
+    pub fn new(tokens: TokenProvider, bcrypt_cost: u64, replayed: Option<LogIndex>) -> Self {
         let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get());
         Self {
             enabled: AtomicBool::new(false),
@@ -194,22 +195,22 @@ impl AuthManager {
 }
 
 /// The token issued by the entry at `index`. openraft numbers entries from 0, etcd from 1.
-fn simple_token(prefix: &str, index: u64) -> String {
-    format!("{prefix}.{}", index + 1)
+fn simple_token(prefix: &str, index: LogIndex) -> String {
+    format!("{prefix}.{}", index.0 + 1)
 }
 
 /// The log index in a simple token.
-fn token_index(token: &str) -> Option<u64> {
+fn token_index(token: &str) -> Option<LogIndex> {
     let (_, index) = token.split_once('.')?;
     // Go's `ParseUint` rejects a sign.
     if index.starts_with('+') {
         return None;
     }
-    Some(index.parse::<u64>().ok()?.saturating_sub(1))
+    Some(LogIndex(index.parse::<u64>().ok()?.saturating_sub(1)))
 }
 
 struct AppliedTokenChange {
-    index: u64,
+    index: LogIndex,
     change: TokenChange,
 }
 
@@ -224,7 +225,7 @@ pub struct AuthBatch {
 #[derive(Clone, Debug)]
 pub struct AuthApplied {
     /// The entry's log index, from which every member derives the simple token.
-    pub index: u64,
+    pub index: LogIndex,
     /// The auth revision after the command.
     pub auth_revision: u64,
     /// The store revision, for the response header.
@@ -271,7 +272,7 @@ impl AuthBatch {
         &mut self,
         applier: &mut Applier,
         request: &Request,
-        index: u64,
+        index: LogIndex,
     ) -> Option<Result<AuthApplied, EtcdError>> {
         let applied = match request {
             // Read-only, so avoid cloning the state.
@@ -350,10 +351,10 @@ mod tests {
 
     #[test]
     fn a_simple_token_ends_in_its_log_index() {
-        assert_eq!(token_index(&simple_token("abc", 41)), Some(41));
+        assert_eq!(token_index(&simple_token("abc", LogIndex(41))), Some(LogIndex(41)));
         for bad in ["", "abc", "abc.", "abc.x", "abc.1.2", "abc.+1", "abc.-1"] {
             assert_eq!(token_index(bad), None, "{bad}");
         }
-        assert_eq!(token_index("abc.0"), Some(0));
+        assert_eq!(token_index("abc.0"), Some(LogIndex(0)));
     }
 }

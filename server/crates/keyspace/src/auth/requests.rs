@@ -6,11 +6,11 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use metastore_auth::{AuthState, Identity, ROOT, password};
-use metastore_proto::RequestError;
 use metastore_proto::authpb::UserAddOptions;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::internal::command::Request;
 use metastore_proto::internal::{AuthenticateCommand, UserAddCommand, UserChangePasswordCommand};
+use metastore_proto::{LogIndex, RequestError};
 use metastore_tokens::{TokenProvider, fingerprint};
 use rand::Rng;
 
@@ -126,7 +126,7 @@ impl Keyspace {
     async fn identify_after_apply(
         &self,
         credentials: &Credentials,
-        index: u64,
+        index: LogIndex,
     ) -> Result<Option<Identity>, EtcdError> {
         // A forged token may refer to an entry that never arrives.
         let waited = self.replication.wait_applied(index).await;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use metastore_lease::{LeaseError, RemainingTime, Renewal};
+use metastore_proto::Term;
 use metastore_proto::internal::{Command, LeaseRevokeCommand, command::Request};
 use metastore_replication::{Consensus, ReadIndexError};
 use prost::Message;
@@ -21,7 +22,7 @@ const READ_INDEX_RETRY_DELAY: Duration = Duration::from_millis(50);
 pub async fn begin_leadership(
     consensus: &Consensus,
     leases: &LeaseManager,
-    term: u64,
+    term: Term,
     extend: Duration,
 ) -> bool {
     // Keep retrying: a leader that briefly loses its quorum may resume in the same term, and this function is not
@@ -67,7 +68,7 @@ pub fn remaining(
 ///
 /// Check quorum: `is_leader` turns false if no quorum responds within an election timeout, so a partitioned leader
 /// stops promising TTLs that it cannot honor.
-fn term_of_leader(consensus: &Consensus) -> Result<u64, LeaseError> {
+fn term_of_leader(consensus: &Consensus) -> Result<Term, LeaseError> {
     if consensus.is_leader() {
         // Read the term after the role. If it has advanced in between, it matches no deadline.
         Ok(consensus.term())
@@ -81,7 +82,7 @@ fn term_of_leader(consensus: &Consensus) -> Result<u64, LeaseError> {
 pub async fn revoke_due(
     consensus: &Consensus,
     leases: &LeaseManager,
-    term: u64,
+    term: Term,
     timeout: Duration,
     limit: usize,
 ) -> u64 {
@@ -106,11 +107,11 @@ async fn revoke_expired(
     consensus: &Consensus,
     leases: &LeaseManager,
     id: i64,
-    term: u64,
+    term: Term,
     timeout: Duration,
 ) -> bool {
     let command = Command {
-        request: Some(Request::LeaseRevoke(LeaseRevokeCommand { id, expired_in_term: term })),
+        request: Some(Request::LeaseRevoke(LeaseRevokeCommand { id, expired_in_term: term.0 })),
         ..Command::default()
     };
     let proposal = consensus.propose_in_term(Bytes::from(command.encode_to_vec()), term);

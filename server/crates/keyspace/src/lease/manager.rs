@@ -6,6 +6,7 @@ use metastore_lease::{
     CHECKPOINT_BATCH_MAX, ExpiryOptions, ExpiryQueue, LeaseError, LeaseState, RemainingTime,
     Renewal, revoke_retry_interval,
 };
+use metastore_proto::Term;
 use metastore_proto::etcdserverpb::LeaseCheckpoint;
 use metastore_store::engine::EngineError;
 use metastore_store::{LeaseChange, Reader};
@@ -29,12 +30,12 @@ struct State {
     ///
     /// Deadlines are valid for one term only. A member can lose and regain the leadership without noticing, and
     /// another leader may have renewed leases in between.
-    term: u64,
+    term: Term,
 }
 
 impl State {
     /// The queue, if its deadlines are those of `term`.
-    fn queue_of(&mut self, term: u64) -> Result<&mut ExpiryQueue, LeaseError> {
+    fn queue_of(&mut self, term: Term) -> Result<&mut ExpiryQueue, LeaseError> {
         if self.term == term { Ok(&mut self.queue) } else { Err(LeaseError::NotPrimary) }
     }
 }
@@ -51,7 +52,7 @@ impl LeaseManager {
         };
         Self {
             started: Instant::now(),
-            state: Mutex::new(State { queue: ExpiryQueue::new(options), term: 0 }),
+            state: Mutex::new(State { queue: ExpiryQueue::new(options), term: Term(0) }),
             changed: Notify::new(),
         }
     }
@@ -67,7 +68,7 @@ impl LeaseManager {
     pub fn load(&self, reader: &Reader) -> Result<(), EngineError> {
         let leases = reader.leases()?;
         let mut state = self.state.lock();
-        state.term = 0;
+        state.term = Term(0);
         state.queue.load(leases.into_iter().map(|lease| LeaseState {
             id: lease.id,
             granted_ttl: lease.granted_ttl,
@@ -99,7 +100,7 @@ impl LeaseManager {
 
     /// Makes this member the primary lessor for `term`. Every lease gets its full TTL again, plus `extend`, unless it
     /// has already expired in this term.
-    pub fn promote(&self, term: u64, extend: Duration) {
+    pub fn promote(&self, term: Term, extend: Duration) {
         let mut state = self.state.lock();
         if state.term == term {
             state.queue.resume(self.now(), extend)
@@ -131,7 +132,7 @@ impl LeaseManager {
     ///
     /// # Errors
     /// [`LeaseError::NotPrimary`] (retry on the leader), [`LeaseError::NotFound`] or [`LeaseError::Expired`].
-    pub fn renew(&self, term: u64, id: i64) -> Result<Renewal, LeaseError> {
+    pub fn renew(&self, term: Term, id: i64) -> Result<Renewal, LeaseError> {
         let renewal = self.state.lock().queue_of(term)?.renew(id, self.now())?;
         if matches!(renewal, Renewal::Renewed { .. }) {
             METRICS.leases_renewed.inc();
@@ -148,7 +149,7 @@ impl LeaseManager {
     ///
     /// # Errors
     /// [`LeaseError::NotPrimary`] (retry on the leader) or [`LeaseError::NotFound`].
-    pub fn remaining(&self, term: u64, id: i64) -> Result<RemainingTime, LeaseError> {
+    pub fn remaining(&self, term: Term, id: i64) -> Result<RemainingTime, LeaseError> {
         self.state.lock().queue_of(term)?.remaining(id, self.now())
     }
 
@@ -158,7 +159,7 @@ impl LeaseManager {
     }
 
     /// The expired leases that the leader of `term` should revoke now.
-    pub fn due(&self, term: u64, limit: usize) -> Vec<i64> {
+    pub fn due(&self, term: Term, limit: usize) -> Vec<i64> {
         match self.state.lock().queue_of(term) {
             Ok(queue) => queue.due(self.now(), limit),
             Err(_) => Vec::new(),
@@ -166,7 +167,7 @@ impl LeaseManager {
     }
 
     /// The checkpoints that the leader of `term` should propose now, up to one command's worth.
-    pub fn due_checkpoints(&self, term: u64) -> Vec<LeaseCheckpoint> {
+    pub fn due_checkpoints(&self, term: Term) -> Vec<LeaseCheckpoint> {
         let mut state = self.state.lock();
         let Ok(queue) = state.queue_of(term) else {
             return Vec::new();
@@ -194,14 +195,14 @@ mod tests {
     async fn deadlines_of_an_earlier_term_are_ignored() {
         let leases = LeaseManager::new(Duration::from_secs(1), false);
         leases.apply(&[LeaseChange::Granted { id: 7, ttl: 5 }]);
-        leases.promote(1, Duration::ZERO);
+        leases.promote(Term(1), Duration::ZERO);
         tokio::time::advance(Duration::from_secs(6)).await;
-        assert!(leases.due(3, 10).is_empty(), "not promoted yet");
-        assert_eq!(leases.renew(3, 7), Err(LeaseError::NotPrimary));
-        assert_eq!(leases.remaining(3, 7), Err(LeaseError::NotPrimary));
-        leases.promote(3, Duration::ZERO);
-        assert!(leases.due(3, 10).is_empty());
-        assert_eq!(leases.renew(3, 7), Ok(Renewal::Renewed { ttl: 5 }));
+        assert!(leases.due(Term(3), 10).is_empty(), "not promoted yet");
+        assert_eq!(leases.renew(Term(3), 7), Err(LeaseError::NotPrimary));
+        assert_eq!(leases.remaining(Term(3), 7), Err(LeaseError::NotPrimary));
+        leases.promote(Term(3), Duration::ZERO);
+        assert!(leases.due(Term(3), 10).is_empty());
+        assert_eq!(leases.renew(Term(3), 7), Ok(Renewal::Renewed { ttl: 5 }));
     }
 
     /// The leader briefly loses its quorum, but no other is elected. Its revocation is in the log and will commit.
@@ -211,16 +212,16 @@ mod tests {
         for id in [7, 8] {
             leases.apply(&[LeaseChange::Granted { id, ttl: 5 * id }]);
         }
-        leases.promote(1, Duration::ZERO);
+        leases.promote(Term(1), Duration::ZERO);
         tokio::time::advance(Duration::from_secs(36)).await;
-        assert_eq!(leases.due(1, 10), [7]);
+        assert_eq!(leases.due(Term(1), 10), [7]);
         leases.revoke_failed(7);
         leases.demote();
-        assert_eq!(leases.renew(1, 8), Err(LeaseError::NotPrimary));
-        leases.promote(1, Duration::ZERO);
-        assert_eq!(leases.renew(1, 7), Err(LeaseError::Expired));
-        assert_eq!(leases.renew(1, 8), Ok(Renewal::Renewed { ttl: 40 }));
-        leases.promote(2, Duration::ZERO);
-        assert_eq!(leases.renew(2, 7), Ok(Renewal::Renewed { ttl: 35 }));
+        assert_eq!(leases.renew(Term(1), 8), Err(LeaseError::NotPrimary));
+        leases.promote(Term(1), Duration::ZERO);
+        assert_eq!(leases.renew(Term(1), 7), Err(LeaseError::Expired));
+        assert_eq!(leases.renew(Term(1), 8), Ok(Renewal::Renewed { ttl: 40 }));
+        leases.promote(Term(2), Duration::ZERO);
+        assert_eq!(leases.renew(Term(2), 7), Ok(Renewal::Renewed { ttl: 35 }));
     }
 }

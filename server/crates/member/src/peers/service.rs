@@ -9,7 +9,7 @@ use metastore_consensus::{HandlerError, PeerHandler};
 use metastore_network::stream::{BoxedStream, PeekedStream};
 use metastore_proto::internal::MembershipCommand;
 use metastore_proto::peer::{LeaseRenewRequest, LeaseTtlRequest, PeerHashKvRequest};
-use metastore_proto::version;
+use metastore_proto::{LogIndex, version};
 use metastore_replication::{
     LeaderCallError, LeaderOnlyHandler, LeaderOnlyRequest, PeerCall, PeerResponse, ProposeResponse,
     decode_proposal,
@@ -99,7 +99,7 @@ async fn dispatch(
             let request = PeerHashKvRequest::decode(body)?;
             check_keyspace(request.keyspace)?;
             if request.applied_index > 0 {
-                member.replication.wait_applied(request.applied_index).await?;
+                member.replication.wait_applied(LogIndex(request.applied_index)).await?;
             }
             let hash = member.keyspace.hash_kv(request.revision).await;
             let hash = hash.map(|hash| member.keyspace.hash_response(&hash));

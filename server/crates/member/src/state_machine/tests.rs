@@ -377,7 +377,7 @@ fn the_last_mirrored_revision_is_published_only_once_readable() {
     let commands = requests.map(|request| Command { request: Some(request), ..Command::default() });
     let mut batch = state.begin(commands.iter()).unwrap();
     for (index, command) in (3..).zip(&commands) {
-        batch.execute(command, 1, index, false).unwrap();
+        batch.execute(command, Term(1), LogIndex(index), false).unwrap();
     }
     assert!(state.mirror.is_authoritative());
     let mut last = std::pin::pin!(state.mirror.until_published(2));

@@ -1,0 +1,27 @@
+//! Raft's numbers as distinct types, so that one cannot be passed for another. Messages and files hold plain integers.
+
+use std::fmt;
+
+macro_rules! newtype {
+    ($name:ident, $doc:literal) => {
+        #[doc = $doc]
+        #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        pub struct $name(pub u64);
+
+        newtype!($name: Debug, Display);
+    };
+    // Formats like the integer.
+    ($name:ident: $($format:ident),*) => {$(
+        impl fmt::$format for $name {
+            fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+                fmt::$format::fmt(&self.0, formatter)
+            }
+        }
+    )*};
+}
+
+newtype!(Term, "A Raft term of this cluster.");
+newtype!(
+    LogIndex,
+    "The index of a Raft log entry. It counts from 0, while etcd's API counts from 1."
+);
