@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use metastore_keyspace::lease::LeaseId;
 use metastore_proto::etcdserverpb::{LeaseGrantRequest, LeaseTimeToLiveRequest};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -122,7 +123,7 @@ async fn renew(shared: &Shared, random: &mut StdRng, id: i64) -> bool {
     let call = invoke(&endpoint, move |member| {
         Box::pin(async move {
             let keyspace = &member.keyspace;
-            keyspace.renew_lease(id, &root()).await
+            keyspace.renew_lease(LeaseId(id), &root()).await
         })
     });
     match call.await {

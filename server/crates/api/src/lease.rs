@@ -6,6 +6,7 @@ use futures::{Stream, StreamExt};
 use http::{Request, Response};
 use metastore_grpc::{RequestBody, ResponseBody, call, counters, rpc};
 use metastore_keyspace::quota::LEASE_COST;
+use metastore_lease::LeaseId;
 use metastore_proto::codec::SmallBufferCodec;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::{
@@ -156,6 +157,6 @@ async fn renew(
     // Take the header before renewing: its revision must not be later than one at which the lease might already be
     // gone.
     let header = call.keyspace().header();
-    let ttl = call.keyspace().renew_lease(request.id, &call.credentials).await?;
+    let ttl = call.keyspace().renew_lease(LeaseId(request.id), &call.credentials).await?;
     Ok(LeaseKeepAliveResponse { header: Some(header), id: request.id, ttl })
 }

@@ -8,6 +8,10 @@ use crate::limits::{
     CHECKPOINT_INTERVAL, PENDING_REVOKES_MAX, REVOKES_PER_SECOND, revoke_retry_interval,
 };
 
+/// The id of a lease. Messages and the store hold the plain integer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct LeaseId(pub i64);
+
 /// The share of the revoke rate that a new leader schedules. The rest is left for leases that expire normally.
 const PROMOTION_REVOKES_PER_SECOND: usize = REVOKES_PER_SECOND as usize * 3 / 4;
 
@@ -48,7 +52,7 @@ impl Default for ExpiryOptions {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseState {
     /// The lease id.
-    pub id: i64,
+    pub id: LeaseId,
     /// Its TTL in seconds.
     pub granted_ttl: i64,
     /// The last checkpoint in seconds; 0 when there is none.
@@ -95,7 +99,7 @@ pub struct RemainingTime {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DueCheckpoint {
     /// The lease id.
-    pub id: i64,
+    pub id: LeaseId,
     /// The remaining seconds, rounded up.
     pub remaining_ttl: i64,
 }
@@ -128,7 +132,7 @@ impl Lease {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Entry {
     at: Duration,
-    id: i64,
+    id: LeaseId,
     generation: u64,
 }
 
@@ -146,17 +150,17 @@ struct Entry {
 /// ```
 ///
 /// ```
-/// # use std::time::Duration as D;
+/// # use {metastore_lease::LeaseId, std::time::Duration as D};
 /// let mut queue = metastore_lease::ExpiryQueue::new(Default::default());
 /// queue.promote(D::ZERO, D::ZERO);
-/// queue.grant(7, 5, D::ZERO);
-/// assert_eq!(queue.due(D::from_secs(5), 10), [7]);
+/// queue.grant(LeaseId(7), 5, D::ZERO);
+/// assert_eq!(queue.due(D::from_secs(5), 10), [LeaseId(7)]);
 /// ```
 #[derive(Debug)]
 pub struct ExpiryQueue {
     options: ExpiryOptions,
     primary: bool,
-    leases: HashMap<i64, Lease>,
+    leases: HashMap<LeaseId, Lease>,
     /// One entry per lease while primary. Updated lazily: a renewal leaves the entry alone, and when it comes due it
     /// is moved to the new deadline, or dropped if the lease is gone.
     expiries: BinaryHeap<Reverse<Entry>>,
@@ -196,7 +200,7 @@ impl ExpiryQueue {
 
     /// Records a grant. On the leader, the lease expires `ttl` seconds after `now`. An existing id is replaced,
     /// although the store rejects such a grant earlier.
-    pub fn grant(&mut self, id: i64, ttl: i64, now: Duration) {
+    pub fn grant(&mut self, id: LeaseId, ttl: i64, now: Duration) {
         self.revoke(id);
         let state = LeaseState { id, granted_ttl: ttl, remaining_ttl: 0 };
         self.insert(state, now);
@@ -210,7 +214,7 @@ impl ExpiryQueue {
     ///
     /// # Errors
     /// [`LeaseError::NotPrimary`] (forward to the leader), [`LeaseError::NotFound`] or [`LeaseError::Expired`].
-    pub fn renew(&mut self, id: i64, now: Duration) -> Result<Renewal, LeaseError> {
+    pub fn renew(&mut self, id: LeaseId, now: Duration) -> Result<Renewal, LeaseError> {
         if !self.primary {
             return Err(LeaseError::NotPrimary);
         }
@@ -227,7 +231,7 @@ impl ExpiryQueue {
     }
 
     /// Removes a revoked lease. Unknown ids are ignored.
-    pub fn revoke(&mut self, id: i64) {
+    pub fn revoke(&mut self, id: LeaseId) {
         if let Some(lease) = self.leases.remove(&id)
             && lease.retry_at.is_some()
         {
@@ -237,7 +241,7 @@ impl ExpiryQueue {
     }
 
     /// Reports that a revocation failed, so that the lease is due again immediately.
-    pub fn revoke_failed(&mut self, id: i64, now: Duration) {
+    pub fn revoke_failed(&mut self, id: LeaseId, now: Duration) {
         let Some(lease) = self.leases.get_mut(&id) else {
             return;
         };
@@ -253,7 +257,7 @@ impl ExpiryQueue {
 
     /// Records an applied checkpoint: a later leader gives the lease `remaining_ttl` seconds instead of its full TTL.
     /// 0 clears it. The current deadline is unaffected, and unknown ids are ignored.
-    pub fn checkpoint(&mut self, id: i64, remaining_ttl: i64, now: Duration) {
+    pub fn checkpoint(&mut self, id: LeaseId, remaining_ttl: i64, now: Duration) {
         if let Some(lease) = self.leases.get_mut(&id) {
             lease.remaining_ttl = remaining_ttl;
             if self.primary {
@@ -279,7 +283,7 @@ impl ExpiryQueue {
     pub fn resume(&mut self, now: Duration, extend: Duration) {
         self.demote();
         self.primary = true;
-        let mut order: Vec<(Duration, i64)> = self
+        let mut order: Vec<(Duration, LeaseId)> = self
             .leases
             .iter()
             .map(|(id, lease)| {
@@ -302,7 +306,7 @@ impl ExpiryQueue {
         }
         self.expiries = BinaryHeap::from(entries);
         if self.options.checkpoints {
-            let ids: Vec<i64> = self.leases.keys().copied().collect();
+            let ids: Vec<LeaseId> = self.leases.keys().copied().collect();
             for id in ids {
                 self.schedule_checkpoint(id, now);
             }
@@ -329,7 +333,7 @@ impl ExpiryQueue {
     ///
     /// Report each outcome with [`revoke`](Self::revoke) or [`revoke_failed`](Self::revoke_failed). Unreported leases
     /// are returned again after [`ExpiryOptions::revoke_retry`]. Empty unless primary.
-    pub fn due(&mut self, now: Duration, limit: usize) -> Vec<i64> {
+    pub fn due(&mut self, now: Duration, limit: usize) -> Vec<LeaseId> {
         if !self.primary {
             return Vec::new();
         }
@@ -408,7 +412,7 @@ impl ExpiryQueue {
     ///
     /// # Errors
     /// [`LeaseError::NotPrimary`] (retry on the leader) or [`LeaseError::NotFound`].
-    pub fn remaining(&self, id: i64, now: Duration) -> Result<RemainingTime, LeaseError> {
+    pub fn remaining(&self, id: LeaseId, now: Duration) -> Result<RemainingTime, LeaseError> {
         if !self.primary {
             return Err(LeaseError::NotPrimary);
         }
@@ -420,8 +424,8 @@ impl ExpiryQueue {
     }
 
     /// All lease ids, earliest expiry first. Sorted by id if the queue is not primary.
-    pub fn ids_by_expiry(&self) -> Vec<i64> {
-        let mut order: Vec<(Duration, i64)> = self
+    pub fn ids_by_expiry(&self) -> Vec<LeaseId> {
+        let mut order: Vec<(Duration, LeaseId)> = self
             .leases
             .iter()
             .map(|(id, lease)| {
@@ -434,7 +438,7 @@ impl ExpiryQueue {
     }
 
     /// Whether the lease exists.
-    pub fn contains(&self, id: i64) -> bool {
+    pub fn contains(&self, id: LeaseId) -> bool {
         self.leases.contains_key(&id)
     }
 
@@ -469,12 +473,12 @@ impl ExpiryQueue {
         self.leases.insert(state.id, lease);
     }
 
-    fn schedule_expiry(&mut self, id: i64) {
+    fn schedule_expiry(&mut self, id: LeaseId) {
         let lease = &self.leases[&id];
         self.expiries.push(Reverse(Entry { at: lease.deadline, id, generation: lease.generation }));
     }
 
-    fn schedule_checkpoint(&mut self, id: i64, now: Duration) {
+    fn schedule_checkpoint(&mut self, id: LeaseId, now: Duration) {
         if !self.options.checkpoints {
             return;
         }
@@ -517,7 +521,7 @@ impl ExpiryQueue {
 }
 
 /// Postpones sorted deadlines so that no second contains more than [`PROMOTION_REVOKES_PER_SECOND`].
-fn spread(order: &mut [(Duration, i64)]) {
+fn spread(order: &mut [(Duration, LeaseId)]) {
     let mut last_second = VecDeque::with_capacity(PROMOTION_REVOKES_PER_SECOND);
     for (deadline, _) in order {
         if last_second.len() == PROMOTION_REVOKES_PER_SECOND {
@@ -559,37 +563,37 @@ mod tests {
     #[test]
     fn a_lease_is_due_at_its_deadline_and_not_before() {
         let mut queue = primary(ExpiryOptions::default());
-        queue.grant(7, 5, seconds(10));
+        queue.grant(LeaseId(7), 5, seconds(10));
         assert_eq!(queue.due(seconds(15) - Duration::from_nanos(1), 10), []);
-        assert_eq!(queue.due(seconds(15), 10), [7]);
+        assert_eq!(queue.due(seconds(15), 10), [LeaseId(7)]);
     }
 
     #[test]
     fn a_renewal_gives_the_full_ttl_again() {
         let mut queue = primary(ExpiryOptions::default());
-        queue.grant(7, 5, seconds(0));
-        assert_eq!(queue.renew(7, seconds(4)), Ok(Renewal::Renewed { ttl: 5 }));
+        queue.grant(LeaseId(7), 5, seconds(0));
+        assert_eq!(queue.renew(LeaseId(7), seconds(4)), Ok(Renewal::Renewed { ttl: 5 }));
         assert_eq!(queue.due(seconds(8), 10), []);
-        assert_eq!(queue.due(seconds(9), 10), [7]);
+        assert_eq!(queue.due(seconds(9), 10), [LeaseId(7)]);
     }
 
     #[test]
     fn an_expired_lease_cannot_be_renewed_before_its_revocation() {
         let mut queue = primary(ExpiryOptions::default());
-        queue.grant(7, 5, seconds(0));
-        assert_eq!(queue.renew(7, seconds(5)), Err(LeaseError::Expired));
+        queue.grant(LeaseId(7), 5, seconds(0));
+        assert_eq!(queue.renew(LeaseId(7), seconds(5)), Err(LeaseError::Expired));
         queue.due(seconds(5), 10);
-        queue.revoke(7);
-        assert_eq!(queue.renew(7, seconds(5)), Err(LeaseError::NotFound));
+        queue.revoke(LeaseId(7));
+        assert_eq!(queue.renew(LeaseId(7), seconds(5)), Err(LeaseError::NotFound));
     }
 
     #[test]
     fn only_the_primary_renews_and_expires() {
         let mut queue = ExpiryQueue::new(ExpiryOptions::default());
-        queue.grant(7, 5, seconds(0));
-        assert_eq!(queue.renew(7, seconds(1)), Err(LeaseError::NotPrimary));
+        queue.grant(LeaseId(7), 5, seconds(0));
+        assert_eq!(queue.renew(LeaseId(7), seconds(1)), Err(LeaseError::NotPrimary));
         assert_eq!(queue.due(seconds(100), 10), []);
-        for id in [7, 8] {
+        for id in [7, 8].map(LeaseId) {
             let unknown = Err(LeaseError::NotPrimary);
             assert_eq!(queue.remaining(id, seconds(1)), unknown);
         }
@@ -603,21 +607,25 @@ mod tests {
     fn a_new_leader_gives_every_lease_its_ttl_and_an_election_timeout() {
         let mut queue = ExpiryQueue::new(ExpiryOptions::default());
         queue.load([
-            LeaseState { id: 1, granted_ttl: 10, remaining_ttl: 0 },
-            LeaseState { id: 2, granted_ttl: 1000, remaining_ttl: 20 },
+            LeaseState { id: LeaseId(1), granted_ttl: 10, remaining_ttl: 0 },
+            LeaseState { id: LeaseId(2), granted_ttl: 1000, remaining_ttl: 20 },
         ]);
         queue.promote(seconds(50), EXTEND);
         let remaining = |id| queue.remaining(id, seconds(50)).map(|time| time.remaining);
-        assert_eq!(remaining(1), Ok(seconds(11)));
-        assert_eq!(remaining(2), Ok(seconds(21)));
-        assert_eq!(remaining(3), Err(LeaseError::NotFound));
-        assert_eq!(queue.ids_by_expiry(), [1, 2]);
+        assert_eq!(remaining(LeaseId(1)), Ok(seconds(11)));
+        assert_eq!(remaining(LeaseId(2)), Ok(seconds(21)));
+        assert_eq!(remaining(LeaseId(3)), Err(LeaseError::NotFound));
+        assert_eq!(queue.ids_by_expiry(), [1, 2].map(LeaseId));
     }
 
     #[test]
     fn a_new_leader_spreads_clustered_deadlines() {
         let mut queue = ExpiryQueue::new(ExpiryOptions::default());
-        queue.load((0..10_000).map(|id| LeaseState { id, granted_ttl: 60, remaining_ttl: 0 }));
+        queue.load((0..10_000).map(|id| LeaseState {
+            id: LeaseId(id),
+            granted_ttl: 60,
+            remaining_ttl: 0,
+        }));
         queue.promote(Duration::ZERO, EXTEND);
         let deadlines: Vec<Duration> =
             queue.ids_by_expiry().into_iter().map(|id| queue.leases[&id].deadline).collect();
@@ -632,23 +640,26 @@ mod tests {
     #[test]
     fn a_renewal_clears_a_checkpoint_first() {
         let mut queue = primary(ExpiryOptions::default());
-        queue.grant(7, 1000, seconds(0));
-        queue.checkpoint(7, 700, seconds(300));
-        assert_eq!(queue.renew(7, seconds(301)), Ok(Renewal::ClearCheckpointFirst));
-        queue.checkpoint(7, 0, seconds(302));
-        assert_eq!(queue.renew(7, seconds(302)), Ok(Renewal::Renewed { ttl: 1000 }));
-        assert_eq!(queue.remaining(7, seconds(302)).map(|time| time.remaining), Ok(seconds(1000)));
+        queue.grant(LeaseId(7), 1000, seconds(0));
+        queue.checkpoint(LeaseId(7), 700, seconds(300));
+        assert_eq!(queue.renew(LeaseId(7), seconds(301)), Ok(Renewal::ClearCheckpointFirst));
+        queue.checkpoint(LeaseId(7), 0, seconds(302));
+        assert_eq!(queue.renew(LeaseId(7), seconds(302)), Ok(Renewal::Renewed { ttl: 1000 }));
+        assert_eq!(
+            queue.remaining(LeaseId(7), seconds(302)).map(|time| time.remaining),
+            Ok(seconds(1000))
+        );
     }
 
     #[test]
     fn checkpoints_come_every_interval_for_long_leases_only() {
         let mut queue = primary(ExpiryOptions { checkpoints: true, ..ExpiryOptions::default() });
-        queue.grant(1, 300, seconds(0));
-        queue.grant(2, 1000, seconds(0));
+        queue.grant(LeaseId(1), 300, seconds(0));
+        queue.grant(LeaseId(2), 1000, seconds(0));
         assert_eq!(queue.due_checkpoints(seconds(299), 10), []);
-        let at = |remaining_ttl| vec![DueCheckpoint { id: 2, remaining_ttl }];
+        let at = |remaining_ttl| vec![DueCheckpoint { id: LeaseId(2), remaining_ttl }];
         assert_eq!(queue.due_checkpoints(seconds(300), 10), at(700));
-        queue.checkpoint(2, 700, seconds(300));
+        queue.checkpoint(LeaseId(2), 700, seconds(300));
         assert_eq!(queue.due_checkpoints(seconds(599), 10), []);
         assert_eq!(queue.due_checkpoints(seconds(600), 10), at(400));
         assert_eq!(queue.due_checkpoints(seconds(5000), 10), []);
@@ -657,14 +668,14 @@ mod tests {
     #[test]
     fn checkpoints_are_off_by_default() {
         let mut queue = primary(ExpiryOptions::default());
-        queue.grant(2, 100_000, seconds(0));
+        queue.grant(LeaseId(2), 100_000, seconds(0));
         assert_eq!(queue.due_checkpoints(seconds(5000), 10), []);
     }
 
     #[test]
     fn checkpoints_come_in_batches() {
         let mut queue = primary(ExpiryOptions { checkpoints: true, ..ExpiryOptions::default() });
-        for id in 1..=2500 {
+        for id in (1..=2500).map(LeaseId) {
             queue.grant(id, 1000, seconds(0));
         }
         for expected in [1000, 1000, 500, 0] {
@@ -675,7 +686,7 @@ mod tests {
     #[test]
     fn revokes_are_limited_in_flight() {
         let mut queue = primary(ExpiryOptions::default());
-        for id in 1..=100 {
+        for id in (1..=100).map(LeaseId) {
             queue.grant(id, 2, seconds(0));
         }
         let first = queue.due(seconds(10), 1000);
@@ -690,7 +701,7 @@ mod tests {
     fn revokes_are_limited_per_second() {
         let mut queue =
             primary(ExpiryOptions { pending_revokes: usize::MAX, ..ExpiryOptions::default() });
-        for id in 1..=10_000 {
+        for id in (1..=10_000).map(LeaseId) {
             queue.grant(id, 2, seconds(0));
         }
         let mut revoked = 0;
@@ -709,9 +720,14 @@ mod tests {
     fn expired_leases_stay_expired_when_deadlines_are_spread() {
         let mut queue =
             ExpiryQueue::new(ExpiryOptions { pending_revokes: 10_000, ..ExpiryOptions::default() });
-        queue.load((0..10_000).map(|id| LeaseState { id, granted_ttl: 60, remaining_ttl: 0 }));
+        queue.load((0..10_000).map(|id| LeaseState {
+            id: LeaseId(id),
+            granted_ttl: 60,
+            remaining_ttl: 0,
+        }));
         queue.promote(Duration::ZERO, EXTEND);
-        let expired: Vec<i64> = (100..105).flat_map(|at| queue.due(seconds(at), 10_000)).collect();
+        let expired: Vec<LeaseId> =
+            (100..105).flat_map(|at| queue.due(seconds(at), 10_000)).collect();
         queue.demote();
         queue.resume(seconds(105), EXTEND);
         for id in expired {
@@ -722,24 +738,24 @@ mod tests {
     #[test]
     fn a_failed_revocation_is_retried_at_once_and_a_lost_one_later() {
         let mut queue = primary(ExpiryOptions::default());
-        queue.grant(7, 2, seconds(0));
+        queue.grant(LeaseId(7), 2, seconds(0));
         for round in 0..10 {
             let now = seconds(2) + round * Duration::from_millis(10);
-            assert_eq!(queue.due(now, 10), [7]);
+            assert_eq!(queue.due(now, 10), [LeaseId(7)]);
             assert_eq!(queue.due(now, 10), []);
-            queue.revoke_failed(7, now);
+            queue.revoke_failed(LeaseId(7), now);
             assert_eq!(queue.pending_revokes(), 0);
         }
-        assert_eq!(queue.due(seconds(3), 10), [7]);
+        assert_eq!(queue.due(seconds(3), 10), [LeaseId(7)]);
         assert_eq!(queue.due(seconds(9), 10), []);
-        assert_eq!(queue.due(seconds(10), 10), [7]);
+        assert_eq!(queue.due(seconds(10), 10), [LeaseId(7)]);
         assert_eq!(queue.pending_revokes(), 1);
     }
 
     #[test]
     fn granting_and_revoking_long_leases_does_not_leak() {
         let mut queue = primary(ExpiryOptions { checkpoints: true, ..ExpiryOptions::default() });
-        for id in 0..100_000 {
+        for id in (0..100_000).map(LeaseId) {
             queue.grant(id, 1_000_000, seconds(0));
             queue.revoke(id);
         }
@@ -750,9 +766,9 @@ mod tests {
     #[test]
     fn renewals_do_not_grow_the_heap() {
         let mut queue = primary(ExpiryOptions::default());
-        queue.grant(7, 1_000_000, seconds(0));
+        queue.grant(LeaseId(7), 1_000_000, seconds(0));
         for at in 1..10_000 {
-            queue.renew(7, seconds(at)).expect("it lives");
+            queue.renew(LeaseId(7), seconds(at)).expect("it lives");
         }
         assert_eq!(queue.expiries.len(), 1);
     }
@@ -761,12 +777,12 @@ mod tests {
     fn the_queue_scales_to_a_million_leases() {
         let mut queue = ExpiryQueue::new(ExpiryOptions::default());
         queue.load((0..1_000_000).map(|id| LeaseState {
-            id,
+            id: LeaseId(id),
             granted_ttl: 60 + id % 977,
             remaining_ttl: 0,
         }));
         queue.promote(Duration::ZERO, EXTEND);
-        for id in 0..1_000_000 {
+        for id in (0..1_000_000).map(LeaseId) {
             queue.renew(id, seconds(30)).expect("it lives");
         }
         assert_eq!(queue.due(seconds(61), 1000), []);
@@ -783,10 +799,10 @@ mod tests {
         #[derive(Clone, Debug)]
         enum Step {
             Advance(u64),
-            Grant(i64, i64),
-            Renew(i64),
-            Revoke(i64),
-            Checkpoint(i64, i64),
+            Grant(LeaseId, i64),
+            Renew(LeaseId),
+            Revoke(LeaseId),
+            Checkpoint(LeaseId, i64),
             Demote,
             Promote,
             /// Revoke the due leases. The flag is whether the revocations succeed.
@@ -794,7 +810,7 @@ mod tests {
         }
 
         fn step() -> impl Strategy<Value = Step> {
-            let id = 0_i64..8;
+            let id = (0_i64..8).prop_map(LeaseId);
             prop_oneof![
                 4 => (0_u64..3000).prop_map(Step::Advance),
                 3 => (id.clone(), 1_i64..20).prop_map(|(id, ttl)| Step::Grant(id, ttl)),
@@ -821,7 +837,7 @@ mod tests {
             #[test]
             fn every_lease_expires_but_never_early(steps in prop::collection::vec(step(), 1..120)) {
                 let mut queue = ExpiryQueue::new(ExpiryOptions::default());
-                let mut expected: BTreeMap<i64, Expected> = BTreeMap::new();
+                let mut expected: BTreeMap<LeaseId, Expected> = BTreeMap::new();
                 let mut now = Duration::ZERO;
                 let mut primary = false;
                 for step in steps {
@@ -877,7 +893,7 @@ mod tests {
                         Step::Expire(succeeds) => {
                             for id in queue.due(now, 3) {
                                 prop_assert!(primary);
-                                prop_assert!(expected[&id].alive_until <= now, "{} ended early", id);
+                                prop_assert!(expected[&id].alive_until <= now, "{:?} ended early", id);
                                 if succeeds {
                                     queue.revoke(id);
                                     expected.remove(&id);

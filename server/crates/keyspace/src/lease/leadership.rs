@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use metastore_lease::{LeaseError, RemainingTime, Renewal};
+use metastore_lease::{LeaseError, LeaseId, RemainingTime, Renewal};
 use metastore_proto::Term;
 use metastore_proto::internal::{Command, LeaseRevokeCommand, command::Request};
 use metastore_replication::{Consensus, ReadIndexError};
@@ -48,7 +48,11 @@ pub async fn begin_leadership(
 ///
 /// # Errors
 /// [`LeaseError::NotPrimary`] (retry on the leader), [`LeaseError::NotFound`] or [`LeaseError::Expired`].
-pub fn renew(consensus: &Consensus, leases: &LeaseManager, id: i64) -> Result<Renewal, LeaseError> {
+pub fn renew(
+    consensus: &Consensus,
+    leases: &LeaseManager,
+    id: LeaseId,
+) -> Result<Renewal, LeaseError> {
     leases.renew(term_of_leader(consensus)?, id)
 }
 
@@ -59,7 +63,7 @@ pub fn renew(consensus: &Consensus, leases: &LeaseManager, id: i64) -> Result<Re
 pub fn remaining(
     consensus: &Consensus,
     leases: &LeaseManager,
-    id: i64,
+    id: LeaseId,
 ) -> Result<RemainingTime, LeaseError> {
     leases.remaining(term_of_leader(consensus)?, id)
 }
@@ -106,12 +110,15 @@ pub async fn revoke_due(
 async fn revoke_expired(
     consensus: &Consensus,
     leases: &LeaseManager,
-    id: i64,
+    id: LeaseId,
     term: Term,
     timeout: Duration,
 ) -> bool {
     let command = Command {
-        request: Some(Request::LeaseRevoke(LeaseRevokeCommand { id, expired_in_term: term.0 })),
+        request: Some(Request::LeaseRevoke(LeaseRevokeCommand {
+            id: id.0,
+            expired_in_term: term.0,
+        })),
         ..Command::default()
     };
     let proposal = consensus.propose_in_term(Bytes::from(command.encode_to_vec()), term);

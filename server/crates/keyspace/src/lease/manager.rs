@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use metastore_lease::{
-    CHECKPOINT_BATCH_MAX, ExpiryOptions, ExpiryQueue, LeaseError, LeaseState, RemainingTime,
-    Renewal, revoke_retry_interval,
+    CHECKPOINT_BATCH_MAX, ExpiryOptions, ExpiryQueue, LeaseError, LeaseId, LeaseState,
+    RemainingTime, Renewal, revoke_retry_interval,
 };
 use metastore_proto::Term;
 use metastore_proto::etcdserverpb::LeaseCheckpoint;
@@ -70,7 +70,7 @@ impl LeaseManager {
         let mut state = self.state.lock();
         state.term = Term(0);
         state.queue.load(leases.into_iter().map(|lease| LeaseState {
-            id: lease.id,
+            id: LeaseId(lease.id),
             granted_ttl: lease.granted_ttl,
             remaining_ttl: lease.remaining_ttl,
         }));
@@ -87,10 +87,10 @@ impl LeaseManager {
         let queue = &mut state.queue;
         for change in changes {
             match change {
-                LeaseChange::Granted { id, ttl } => queue.grant(*id, *ttl, now),
-                LeaseChange::Revoked { id } => queue.revoke(*id),
+                LeaseChange::Granted { id, ttl } => queue.grant(LeaseId(*id), *ttl, now),
+                LeaseChange::Revoked { id } => queue.revoke(LeaseId(*id)),
                 LeaseChange::Checkpointed { id, remaining_ttl } => {
-                    queue.checkpoint(*id, *remaining_ttl, now);
+                    queue.checkpoint(LeaseId(*id), *remaining_ttl, now);
                 }
             }
         }
@@ -132,7 +132,7 @@ impl LeaseManager {
     ///
     /// # Errors
     /// [`LeaseError::NotPrimary`] (retry on the leader), [`LeaseError::NotFound`] or [`LeaseError::Expired`].
-    pub fn renew(&self, term: Term, id: i64) -> Result<Renewal, LeaseError> {
+    pub fn renew(&self, term: Term, id: LeaseId) -> Result<Renewal, LeaseError> {
         let renewal = self.state.lock().queue_of(term)?.renew(id, self.now())?;
         if matches!(renewal, Renewal::Renewed { .. }) {
             METRICS.leases_renewed.inc();
@@ -149,17 +149,17 @@ impl LeaseManager {
     ///
     /// # Errors
     /// [`LeaseError::NotPrimary`] (retry on the leader) or [`LeaseError::NotFound`].
-    pub fn remaining(&self, term: Term, id: i64) -> Result<RemainingTime, LeaseError> {
+    pub fn remaining(&self, term: Term, id: LeaseId) -> Result<RemainingTime, LeaseError> {
         self.state.lock().queue_of(term)?.remaining(id, self.now())
     }
 
     /// All lease ids, earliest expiry first.
     pub fn by_expiry(&self) -> Vec<i64> {
-        self.state.lock().queue.ids_by_expiry()
+        self.state.lock().queue.ids_by_expiry().into_iter().map(|id| id.0).collect()
     }
 
     /// The expired leases that the leader of `term` should revoke now.
-    pub fn due(&self, term: Term, limit: usize) -> Vec<i64> {
+    pub fn due(&self, term: Term, limit: usize) -> Vec<LeaseId> {
         match self.state.lock().queue_of(term) {
             Ok(queue) => queue.due(self.now(), limit),
             Err(_) => Vec::new(),
@@ -175,12 +175,12 @@ impl LeaseManager {
         queue
             .due_checkpoints(self.now(), CHECKPOINT_BATCH_MAX)
             .into_iter()
-            .map(|due| LeaseCheckpoint { id: due.id, remaining_ttl: due.remaining_ttl })
+            .map(|due| LeaseCheckpoint { id: due.id.0, remaining_ttl: due.remaining_ttl })
             .collect()
     }
 
     /// Reports that a proposed revocation did not commit.
-    pub fn revoke_failed(&self, id: i64) {
+    pub fn revoke_failed(&self, id: LeaseId) {
         self.state.lock().queue.revoke_failed(id, self.now());
     }
 }
@@ -198,11 +198,11 @@ mod tests {
         leases.promote(Term(1), Duration::ZERO);
         tokio::time::advance(Duration::from_secs(6)).await;
         assert!(leases.due(Term(3), 10).is_empty(), "not promoted yet");
-        assert_eq!(leases.renew(Term(3), 7), Err(LeaseError::NotPrimary));
-        assert_eq!(leases.remaining(Term(3), 7), Err(LeaseError::NotPrimary));
+        assert_eq!(leases.renew(Term(3), LeaseId(7)), Err(LeaseError::NotPrimary));
+        assert_eq!(leases.remaining(Term(3), LeaseId(7)), Err(LeaseError::NotPrimary));
         leases.promote(Term(3), Duration::ZERO);
         assert!(leases.due(Term(3), 10).is_empty());
-        assert_eq!(leases.renew(Term(3), 7), Ok(Renewal::Renewed { ttl: 5 }));
+        assert_eq!(leases.renew(Term(3), LeaseId(7)), Ok(Renewal::Renewed { ttl: 5 }));
     }
 
     /// The leader briefly loses its quorum, but no other is elected. Its revocation is in the log and will commit.
@@ -214,14 +214,14 @@ mod tests {
         }
         leases.promote(Term(1), Duration::ZERO);
         tokio::time::advance(Duration::from_secs(36)).await;
-        assert_eq!(leases.due(Term(1), 10), [7]);
-        leases.revoke_failed(7);
+        assert_eq!(leases.due(Term(1), 10), [LeaseId(7)]);
+        leases.revoke_failed(LeaseId(7));
         leases.demote();
-        assert_eq!(leases.renew(Term(1), 8), Err(LeaseError::NotPrimary));
+        assert_eq!(leases.renew(Term(1), LeaseId(8)), Err(LeaseError::NotPrimary));
         leases.promote(Term(1), Duration::ZERO);
-        assert_eq!(leases.renew(Term(1), 7), Err(LeaseError::Expired));
-        assert_eq!(leases.renew(Term(1), 8), Ok(Renewal::Renewed { ttl: 40 }));
+        assert_eq!(leases.renew(Term(1), LeaseId(7)), Err(LeaseError::Expired));
+        assert_eq!(leases.renew(Term(1), LeaseId(8)), Ok(Renewal::Renewed { ttl: 40 }));
         leases.promote(Term(2), Duration::ZERO);
-        assert_eq!(leases.renew(Term(2), 7), Ok(Renewal::Renewed { ttl: 35 }));
+        assert_eq!(leases.renew(Term(2), LeaseId(7)), Ok(Renewal::Renewed { ttl: 35 }));
     }
 }

@@ -8,6 +8,7 @@ pub use self::manager::LeaseManager;
 use std::time::Duration;
 
 use metastore_auth::LeaseKeys;
+pub use metastore_lease::LeaseId;
 use metastore_lease::{LeaseError, Renewal};
 use metastore_proto::RequestError;
 use metastore_proto::error_text::EtcdError;
@@ -47,8 +48,9 @@ impl LeaderOnlyHandler<LeaseTtlRequest> for Keyspace {
         }
         // Changes that another member has acknowledged may not be applied here yet.
         self.catch_up().await?;
+        let id = LeaseId(request.id);
         let remaining =
-            || leadership::remaining(&self.replication.consensus, &self.state.leases, request.id);
+            || leadership::remaining(&self.replication.consensus, &self.state.leases, id);
         let mut lease = remaining();
         if lease == Err(LeaseError::NotFound) {
             // A newer leader may have granted it.
@@ -80,7 +82,7 @@ impl Keyspace {
         let leases = &self.state.leases;
         loop {
             let changed = leases.changed();
-            match leadership::renew(&self.replication.consensus, leases, id) {
+            match leadership::renew(&self.replication.consensus, leases, LeaseId(id)) {
                 Ok(Renewal::Renewed { ttl }) => return Ok(ttl),
                 // Otherwise a later leader would use the checkpoint and expire the lease early.
                 Ok(Renewal::ClearCheckpointFirst) => self.clear_checkpoint(id).await?,
@@ -179,7 +181,7 @@ impl Keyspace {
     /// `no leader` or `request timed out`, which are safe to retry; an auth error such as `permission denied`.
     pub async fn renew_lease(
         &self,
-        id: i64,
+        LeaseId(id): LeaseId,
         credentials: &Credentials,
     ) -> Result<i64, RequestError> {
         self.check_lease_renew(id, credentials).await?;
