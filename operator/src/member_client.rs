@@ -38,26 +38,17 @@ const MAINTENANCE_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The error of a failed call to a member.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{0}")]
 pub enum CallError {
     /// A transient failure. Retry later or on another member.
     Retry(String),
     /// The member rejected the request. Do not retry it unchanged.
     Rejected(String),
     /// The request may have taken effect. Observe the cluster before doing anything else.
+    #[error("outcome unknown: {0}")]
     Unknown(String),
 }
-
-impl fmt::Display for CallError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Retry(text) | Self::Rejected(text) => formatter.write_str(text),
-            Self::Unknown(text) => write!(formatter, "outcome unknown: {text}"),
-        }
-    }
-}
-
-impl std::error::Error for CallError {}
 
 impl From<Status> for CallError {
     fn from(status: Status) -> Self {

@@ -36,6 +36,9 @@ const PAGE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Runs a test with a deadline, at most three at a time. Unlike members, browsers use CPU constantly.
 async fn within(limit: Duration, test: impl Future<Output = ()>) {
     static BROWSERS: Semaphore = Semaphore::const_new(3);
+    if browser_driver().is_none() {
+        return eprintln!("skipped: there is no Chromium, and it cannot be installed");
+    }
     let _permit = BROWSERS.acquire().await.unwrap();
     metastore_tests::within(limit, test).await;
 }
@@ -264,15 +267,6 @@ impl Drop for Page {
     }
 }
 
-/// Whether a browser is available. Prints a note if it is not.
-fn has_browser() -> bool {
-    let is_there = browser_driver().is_some();
-    if !is_there {
-        eprintln!("skipped: there is no Chromium, and it cannot be installed");
-    }
-    is_there
-}
-
 async fn member(flags: &[&str]) -> Member {
     let builder = MemberBuilder::new(Binary::MetaStore);
     flags.iter().fold(builder, |builder, flag| builder.flag(*flag)).start().await
@@ -281,9 +275,6 @@ async fn member(flags: &[&str]) -> Member {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn the_overview_reports_down_members_with_advice() {
-    if !has_browser() {
-        return;
-    }
     within(TEST_TIMEOUT, async {
         let mut cluster = Cluster::start(Binary::MetaStore, 3).await;
         let client = cluster.members[0].client();
@@ -361,9 +352,6 @@ async fn the_overview_reports_down_members_with_advice() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn a_member_without_a_quorum_sends_the_user_to_the_other_members_first() {
-    if !has_browser() {
-        return;
-    }
     within(TEST_TIMEOUT, async {
         let options =
             ClusterOptions { link: Some(Link::default()), ..ClusterOptions::new(Binary::MetaStore) };
@@ -386,9 +374,6 @@ async fn a_member_without_a_quorum_sends_the_user_to_the_other_members_first() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn the_overview_is_served_before_the_member_has_joined() {
-    if !has_browser() {
-        return;
-    }
     within(TEST_TIMEOUT, async {
         let builders = ["a", "b"].map(|name| MemberBuilder::new(Binary::MetaStore).name(name));
         let all = builders.each_ref().map(|one| (one.member_name().to_owned(), one.peer_url()));
@@ -413,9 +398,6 @@ async fn the_overview_is_served_before_the_member_has_joined() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn the_overview_needs_neither_a_login_nor_a_quorum() {
-    if !has_browser() {
-        return;
-    }
     within(TEST_TIMEOUT, async {
         let mut cluster = Cluster::start(Binary::MetaStore, 3).await;
         enable_auth(&cluster.members[0]).await;
@@ -504,9 +486,6 @@ async fn a_member_that_is_not_ready_serves_only_the_web_ui() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn a_full_store_is_emptied_and_serves_writes_again() {
-    if !has_browser() {
-        return;
-    }
     within(TEST_TIMEOUT, async {
         let member = member(&["--quota-backend-bytes=4000000"]).await;
         let client = member.client();
@@ -547,9 +526,6 @@ async fn a_full_store_is_emptied_and_serves_writes_again() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn the_overview_reports_that_the_local_member_hangs() {
-    if !has_browser() {
-        return;
-    }
     within(TEST_TIMEOUT, async {
         let mut cluster = Cluster::start(Binary::MetaStore, 3).await;
         cluster.members[0].client().put("key", "a").await.unwrap();
@@ -570,9 +546,6 @@ async fn the_overview_reports_that_the_local_member_hangs() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn the_overview_reports_storage_corruption_and_repair() {
-    if !has_browser() {
-        return;
-    }
     within(TEST_TIMEOUT, async {
         let member = corrupt_member().await;
         let page = Page::open(&member.endpoint()).await;
@@ -608,9 +581,6 @@ async fn the_overview_reports_storage_corruption_and_repair() {
 #[ignore = "needs external tools"]
 async fn the_overview_reports_a_nearly_full_disk() {
     const FREE_BYTES: u64 = 20_000_000;
-    if !has_browser() {
-        return;
-    }
     within(TEST_TIMEOUT, async {
         let Some(disk) = SmallDisk::mount("size=400m") else {
             return;
@@ -634,9 +604,6 @@ async fn the_overview_reports_a_nearly_full_disk() {
 #[ignore = "needs external tools"]
 async fn the_overview_reports_slow_disks_and_requests() {
     const SYNC_DELAY: Duration = Duration::from_millis(600);
-    if !has_browser() {
-        return;
-    }
     within(TEST_TIMEOUT, async {
         let builder = MemberBuilder::new(Binary::MetaStore);
         let member = builder.sync_delay(SYNC_DELAY).start().await;
@@ -662,9 +629,6 @@ async fn the_overview_reports_slow_disks_and_requests() {
 async fn the_overview_reports_a_lagging_member() {
     const BYTES_PER_SECOND: u32 = 25_000;
     const CLIENTS: usize = 100;
-    if !has_browser() {
-        return;
-    }
     within(TEST_TIMEOUT, async {
         let options = ClusterOptions {
             link: Some(Link::default()),
@@ -696,9 +660,6 @@ async fn the_overview_reports_a_lagging_member() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn the_overview_shows_the_state_of_a_live_migration() {
-    if !has_browser() {
-        return;
-    }
     within(TEST_TIMEOUT, async {
         let mut source = Member::start(Binary::Etcd).await;
         source.client().put("key", "a").await.unwrap();
@@ -715,9 +676,6 @@ async fn the_overview_shows_the_state_of_a_live_migration() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn a_follower_runs_maintenance_on_other_members() {
-    if !has_browser() {
-        return;
-    }
     within(TEST_TIMEOUT, async {
         let cluster = Cluster::start_with(Binary::MetaStore, 3, &STABLE_LEADER).await;
         let before = cluster.leader().await;
@@ -765,9 +723,6 @@ const MAY_LEAVE: &str =
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn a_key_can_be_browsed_edited_and_diffed() {
-    if !has_browser() {
-        return;
-    }
     within(TEST_TIMEOUT, async {
         let member = member(&[]).await;
         let client = member.client();
@@ -917,9 +872,6 @@ fn stored_object(kind: &str, name: &str, rest: &[u8]) -> Vec<u8> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn kubernetes_objects_are_shown_as_yaml_and_secrets_are_hidden() {
-    if !has_browser() {
-        return;
-    }
     within(TEST_TIMEOUT, async {
         let member = member(&[]).await;
         let client = member.client();
@@ -971,9 +923,6 @@ async fn kubernetes_objects_are_shown_as_yaml_and_secrets_are_hidden() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn markup_in_keys_and_values_is_escaped() {
-    if !has_browser() {
-        return;
-    }
     const MARKUP: &str = "<img src=x onerror=\"window.harmed=1\"><script>window.harmed=1</script>";
     within(TEST_TIMEOUT, async {
         let member = member(&[]).await;
@@ -1041,9 +990,6 @@ async fn markup_in_keys_and_values_is_escaped() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn a_watch_misses_nothing_while_its_member_restarts() {
-    if !has_browser() {
-        return;
-    }
     within(TEST_TIMEOUT, async {
         let mut member = member(&[]).await;
         member.client().put("w/1", "before").await.unwrap();
@@ -1084,9 +1030,6 @@ async fn a_watch_misses_nothing_while_its_member_restarts() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn a_watch_hides_heartbeats_and_no_other_change() {
-    if !has_browser() {
-        return;
-    }
     within(TEST_TIMEOUT, async {
         let member = member(&[]).await;
         let client = member.client();
@@ -1141,9 +1084,6 @@ async fn a_watch_hides_heartbeats_and_no_other_change() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn the_tree_marks_sizes_that_are_estimates() {
-    if !has_browser() {
-        return;
-    }
     within(TEST_TIMEOUT, async {
         let member = member(&[]).await;
         let client = member.client();
@@ -1175,9 +1115,6 @@ async fn the_tree_marks_sizes_that_are_estimates() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn the_tree_has_a_row_for_prefixes_that_it_leaves_out() {
-    if !has_browser() {
-        return;
-    }
     within(TEST_TIMEOUT, async {
         let member = member(&[]).await;
         let client = member.client();
@@ -1207,9 +1144,6 @@ async fn the_tree_has_a_row_for_prefixes_that_it_leaves_out() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn escape_closes_a_dialog_unless_it_has_a_typed_value() {
-    if !has_browser() {
-        return;
-    }
     within(TEST_TIMEOUT, async {
         let member = member(&[]).await;
         member.client().put("key", "a").await.unwrap();
@@ -1242,9 +1176,6 @@ async fn escape_closes_a_dialog_unless_it_has_a_typed_value() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn arrow_keys_choose_a_member_and_a_moment_in_the_plots() {
-    if !has_browser() {
-        return;
-    }
     within(TEST_TIMEOUT, async {
         let cluster = Cluster::start(Binary::MetaStore, 3).await;
         cluster.members[0].client().put("key", "a").await.unwrap();
@@ -1273,9 +1204,6 @@ async fn arrow_keys_choose_a_member_and_a_moment_in_the_plots() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn prefixes_and_keys_are_chosen_by_the_keyboard() {
-    if !has_browser() {
-        return;
-    }
     within(TEST_TIMEOUT, async {
         let member = member(&[]).await;
         for key in ["a/key", "b/inner/first", "b/inner/second"] {
@@ -1318,9 +1246,6 @@ async fn prefixes_and_keys_are_chosen_by_the_keyboard() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn the_overview_reports_an_unstarted_member() {
-    if !has_browser() {
-        return;
-    }
     within(TEST_TIMEOUT, async {
         let member = member(&[]).await;
         let page = Page::open(&member.endpoint()).await;
@@ -1338,9 +1263,6 @@ async fn the_overview_reports_an_unstarted_member() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn an_archiver_adds_its_lag_old_versions_and_undo() {
-    if !has_browser() {
-        return;
-    }
     within(TEST_TIMEOUT, async {
         let setup = Setup::of(member(&[]).await);
         let archiver = setup.start_archiver("archiver", &[]);
@@ -1380,9 +1302,6 @@ async fn an_archiver_adds_its_lag_old_versions_and_undo() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn leases_are_shown_with_their_keys_and_revoked() {
-    if !has_browser() {
-        return;
-    }
     within(TEST_TIMEOUT, async {
         let member = member(&[]).await;
         let client = member.client();
@@ -1415,9 +1334,6 @@ async fn leases_are_shown_with_their_keys_and_revoked() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn users_log_in_and_see_only_permitted_keys() {
-    if !has_browser() {
-        return;
-    }
     within(TEST_TIMEOUT, async {
         let mut member = member(&[]).await;
         let client = member.client();
@@ -1514,9 +1430,6 @@ async fn users_log_in_and_see_only_permitted_keys() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn the_read_only_ui_downloads_a_snapshot_and_has_no_write_actions() {
-    if !has_browser() {
-        return;
-    }
     within(TEST_TIMEOUT, async {
         let member = member(&["--ui-read-only"]).await;
         member.client().put("a", "b").await.unwrap();
@@ -1547,9 +1460,6 @@ async fn the_read_only_ui_downloads_a_snapshot_and_has_no_write_actions() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn a_key_is_created_over_tls() {
-    if !has_browser() {
-        return;
-    }
     within(TEST_TIMEOUT, async {
         let builder = MemberBuilder::new(Binary::MetaStore).secure_clients();
         let member = builder.flag("--auto-tls").start().await;
@@ -1582,9 +1492,6 @@ const VIEWS: &[&str] = &[
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn axe_finds_no_accessibility_violations() {
-    if !has_browser() {
-        return;
-    }
     within(2 * TEST_TIMEOUT, async {
         let member = member(&[]).await;
         member.client().put("/config/colour", "red").await.unwrap();
@@ -1618,9 +1525,6 @@ const BYTES_MAX: u64 = 68 * 1024;
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn the_ui_is_small_and_loads_views_on_demand() {
-    if !has_browser() {
-        return;
-    }
     within(TEST_TIMEOUT, async {
         let member = member(&[]).await;
         member.client().put("/config/colour", "red").await.unwrap();

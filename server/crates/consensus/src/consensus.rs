@@ -62,6 +62,9 @@ pub struct Consensus {
     inner: Arc<Inner>,
 }
 
+type WriteOutcome =
+    Result<ClientWriteResponse<TypeConfig>, RaftError<TypeConfig, ClientWriteError<TypeConfig>>>;
+
 struct Inner {
     options: ConsensusOptions,
     raft: RaftNode,
@@ -222,34 +225,21 @@ impl Consensus {
         stop: Option<oneshot::Sender<()>>,
         threads: Vec<JoinHandle<()>>,
     ) -> Self {
-        let Node {
-            raft,
-            leadership,
-            applied,
-            peers,
-            rounds,
-            counters,
-            fatal,
-            status,
-            log,
-            recovery,
-            apply_thread: _,
-        } = node;
-        let gate = ProposalGate::new(log.clone(), options.in_flight_bytes_max);
+        let gate = ProposalGate::new(node.log.clone(), options.in_flight_bytes_max);
         Self {
             inner: Arc::new(Inner {
                 options,
-                raft,
-                leadership,
-                applied,
-                peers,
-                rounds,
-                counters,
-                fatal,
-                status,
+                raft: node.raft,
+                leadership: node.leadership,
+                applied: node.applied,
+                peers: node.peers,
+                rounds: node.rounds,
+                counters: node.counters,
+                fatal: node.fatal,
+                status: node.status,
                 gate,
-                recovery,
-                log,
+                recovery: node.recovery,
+                log: node.log,
                 has_changed_members: AtomicBool::new(false),
                 stop: Mutex::new(stop),
                 threads: Mutex::new(threads),
@@ -341,13 +331,7 @@ impl Consensus {
         }
     }
 
-    fn propose_result(
-        &self,
-        result: Result<
-            ClientWriteResponse<TypeConfig>,
-            RaftError<TypeConfig, ClientWriteError<TypeConfig>>,
-        >,
-    ) -> Result<LogPosition, ProposeError> {
+    fn propose_result(&self, result: WriteOutcome) -> Result<LogPosition, ProposeError> {
         match result {
             Ok(response) => response.data.0.ok_or(ProposeError::Unknown),
             Err(RaftError::Fatal(_)) => Err(ProposeError::Stopped),
@@ -450,13 +434,7 @@ impl Consensus {
         }
     }
 
-    fn change_result(
-        &self,
-        result: Result<
-            ClientWriteResponse<TypeConfig>,
-            RaftError<TypeConfig, ClientWriteError<TypeConfig>>,
-        >,
-    ) -> Result<LogPosition, ChangeError> {
+    fn change_result(&self, result: WriteOutcome) -> Result<LogPosition, ChangeError> {
         match result {
             Ok(response) => response.data.0.ok_or(ChangeError::Unknown),
             Err(RaftError::Fatal(_)) => Err(ChangeError::Stopped),

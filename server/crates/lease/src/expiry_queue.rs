@@ -437,11 +437,6 @@ impl ExpiryQueue {
         order.into_iter().map(|(_, id)| id).collect()
     }
 
-    /// Whether the lease exists.
-    pub fn contains(&self, id: LeaseId) -> bool {
-        self.leases.contains_key(&id)
-    }
-
     /// Number of leases.
     pub fn len(&self) -> usize {
         self.leases.len()

@@ -5,7 +5,6 @@
 //! names no channel. A second `Hello` assigns one on demand, and its `Welcome` proves that the connection still works.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -65,24 +64,14 @@ impl Connection {
 }
 
 /// Why dialing failed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum DialError {
     /// The member is not responding, or a different member is at its address.
+    #[error("{0}")]
     Unreachable(String),
-    /// This member was removed.
+    #[error("this member was removed from the cluster")]
     Removed,
 }
-
-impl fmt::Display for DialError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Unreachable(reason) => formatter.write_str(reason),
-            Self::Removed => formatter.write_str("this member was removed from the cluster"),
-        }
-    }
-}
-
-impl std::error::Error for DialError {}
 
 impl DialError {
     pub(crate) fn to_peer_error(&self, member: u64) -> PeerError {
