@@ -168,6 +168,7 @@ struct RestoreArguments {
     #[command(flatten)]
     member: MemberArguments,
     /// Data directory to create (default: <name>.metastore)
+    #[allow(rustdoc::invalid_html_tags, reason = "this is the help text")]
     #[arg(long)]
     data_dir: Option<PathBuf>,
     /// Log directory (default: in the data directory)

@@ -18,10 +18,10 @@ pub const KEY_BYTES: usize = 26;
 /// would look unrealistically small. 1 MiB is far beyond its compression window.
 const VALUE_POOL_BYTES: usize = 1024 * 1024;
 
-/// The keys of a run: `prefix` and a number, zero-padded to [`KEY_BYTES`].
+/// The keys of a run: `prefix` and a number, zero-padded to `KEY_BYTES`.
 #[derive(Clone, Debug)]
 pub struct KeySpace {
-    /// Prefix of all keys; shorter than [`KEY_BYTES`].
+    /// Prefix of all keys; shorter than `KEY_BYTES`.
     pub prefix: String,
     /// Number of keys.
     pub keys: u64,

@@ -4,9 +4,9 @@
 //! A request becomes a call of our own gRPC services inside this process, with the credentials that
 //! its headers carry. Nothing here interprets a call.
 //!
-//! * [`routes`]: the mapping from paths to RPCs.
-//! * [`transcode`]: JSON to protobuf and back.
-//! * [`websocket`]: bidirectional streams for browsers.
+//! * `routes`: the mapping from paths to RPCs.
+//! * `transcode`: JSON to protobuf and back.
+//! * `websocket`: bidirectional streams for browsers.
 
 mod routes;
 mod transcode;

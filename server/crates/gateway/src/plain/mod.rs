@@ -5,11 +5,11 @@
 //! semantics are those of the key-value API. `docs/reference/http-api.md` and
 //! `docs/reference/openapi.json`, which this serves, describe it.
 //!
-//! * [`key`]: single keys, with conditional requests and long polling.
-//! * [`list`]: paginated key listing.
-//! * [`events`]: watches as server-sent events.
-//! * [`lease`]: leases.
-//! * [`problem`]: RFC 9457 error responses.
+//! * `key`: single keys, with conditional requests and long polling.
+//! * `list`: paginated key listing.
+//! * `events`: watches as server-sent events.
+//! * `lease`: leases.
+//! * `problem`: RFC 9457 error responses.
 
 mod conditions;
 mod events;
