@@ -313,6 +313,24 @@ fn a_read_at_an_old_revision_does_not_depend_on_the_number_of_later_versions() {
 }
 
 #[test]
+fn the_count_at_an_old_revision_reads_neither_the_range_nor_the_history() {
+    const KEYS: usize = 3000;
+    on_both_engines(|engine, mut store| {
+        store.put_all("key", 0..KEYS, b"");
+        let old =
+            RangeRequest { revision: store.reader.revision(), count_only: true, ..list("key") };
+        store.put_all("other", 0..10, &[0; 64 << 10]);
+        store.delete_prefix("key000001");
+        for written in [KEYS..KEYS + 7, 1000..KEYS] {
+            store.put_all("key", written, b"");
+            let (response, work) = engine.measure(|| store.reader.range(&old).unwrap());
+            assert_eq!(response.count, KEYS as i64);
+            assert!(work.rows < 512 && work.record_bytes == 0, "{work:?}");
+        }
+    });
+}
+
+#[test]
 fn filters_and_orders_load_only_the_values_that_they_return() {
     on_both_engines(|engine, mut store| {
         store.put_all("pod", 0..200, &[0; 4096]);
@@ -365,7 +383,7 @@ fn a_read_with_a_budget_gives_up_early() {
         let read = |request| engine.measure(|| store.reader.try_range(&request).unwrap());
         assert!(read(RangeRequest { limit: 1000, ..list("key") }).0.is_some());
         for request in [
-            RangeRequest { limit: 1, revision, ..list("key") },
+            RangeRequest { limit: 1000, revision, ..list("key") },
             RangeRequest { limit: 100, revision, ..list("large") },
         ] {
             let (response, work) = read(request);

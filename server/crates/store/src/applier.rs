@@ -39,6 +39,8 @@ use crate::view::{ScanError, count_live};
 /// How many bytes of previous pairs a command preloads for watchers. The watch hub loads the rest on demand, since its
 /// watchers may not cover these keys.
 const PREVIOUS_BYTES_PER_COMMAND: usize = 1 << 20;
+/// A count may scan the whole log of key changes under a lock. At this size, that takes about a millisecond.
+const KEY_CHANGES_BYTES_MAX: usize = 8 << 20;
 
 /// Executes commands on the apply thread. Deterministic: the result depends only on the state and the command.
 pub struct Applier {
@@ -50,6 +52,7 @@ pub struct Applier {
     lease_changes: Vec<LeaseChange>,
     leases: HashMap<i64, LeaseRecord>,
     cache: MetadataCache,
+    key_changes_bytes_max: usize,
     /// Negative cache: keys that the prefetch did not find, so that creating them needs no second lookup.
     absent: HashSet<Bytes>,
     /// What is left of [`PREVIOUS_BYTES_PER_COMMAND`]; 0 if no watcher wants previous pairs.
@@ -100,6 +103,7 @@ impl Applier {
             lease_changes: Vec::new(),
             leases,
             cache: MetadataCache::new(options.metadata_cache_bytes),
+            key_changes_bytes_max: (options.metadata_cache_bytes / 4).min(KEY_CHANGES_BYTES_MAX),
             absent: HashSet::new(),
             previous_bytes_left: 0,
             counts_rebuilt: false,
@@ -356,6 +360,9 @@ impl Applier {
             // Update counts and revision together, so that a range's `kvs` and `count` are from the same revision.
             let mut counts = self.shared.counts.write();
             counts.apply(changes);
+            for events in &self.events {
+                counts.recent.push(events, self.key_changes_bytes_max);
+            }
             counts.revision = revision;
             self.shared.revision.store(revision, Ordering::Release);
         }

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use metastore_revision_model::{KeyRange, RangeEnd, RecordError};
 
 use crate::engine::{Direction, EngineError, RowParts, SharedEngine};
+use crate::key_changes::KeyChanges;
 
 /// Live keys in a block after a split. Small enough that the two partial scans of a count cost
 /// little more than their seeks, large enough that a million keys need 8000 blocks (600 KB).
@@ -27,6 +28,8 @@ pub(crate) struct KeyCounts {
     blocks: BTreeMap<Bytes, u64>,
     /// The revision whose live keys are counted.
     pub revision: i64,
+    /// The creations and deletions that led to these counts.
+    pub recent: KeyChanges,
 }
 
 /// A range's count: the total of the blocks that it covers fully, and the remaining ranges to scan.
@@ -42,7 +45,11 @@ pub(crate) type BlockChanges = BTreeMap<Bytes, Option<u64>>;
 impl KeyCounts {
     /// The blocks of an empty store.
     pub fn new(revision: i64) -> Self {
-        Self { blocks: BTreeMap::from([(Bytes::new(), 0)]), revision }
+        Self {
+            blocks: BTreeMap::from([(Bytes::new(), 0)]),
+            revision,
+            recent: KeyChanges::new(revision),
+        }
     }
 
     pub fn is_empty(&self) -> bool {

@@ -29,6 +29,7 @@ mod garbage;
 mod hash;
 mod history_index;
 mod import;
+mod key_changes;
 mod key_counts;
 mod lease_rows;
 mod memory_engine;

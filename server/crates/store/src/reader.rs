@@ -22,7 +22,6 @@ use crate::counters::StoreCounterValues;
 use crate::encoding::{self, Fields};
 use crate::engine::{EngineError, SharedEngine, Table};
 use crate::hash;
-use crate::key_counts::BLOCK_KEYS;
 use crate::lease_rows::{self, LeaseRecord};
 use crate::range;
 use crate::response::{RevisionEvents, StoredEvent};
@@ -31,10 +30,8 @@ use crate::txn::{self, StateAt};
 use crate::validate;
 use crate::view::{BudgetedView, ScanError, View, count_live};
 
-/// A count at most this many revisions old is derived from the current counts and the history. Older ones scan.
-const CORRECTED_REVISIONS_MAX: i64 = 100_000;
-/// Reading one history record costs about as much as scanning this many keys.
-const KEYS_PER_RECORD: i64 = 4;
+/// Scanning a key costs at least as much as checking this many entries of the log of key changes.
+const CHANGES_PER_KEY: usize = 16;
 /// How often a read of the latest revision is attempted if concurrent compactions keep overtaking it, which is rare.
 const ATTEMPTS_MAX: usize = 100;
 
@@ -565,60 +562,20 @@ impl Reader {
             return count_live(view, range, revision);
         }
         // Read the counts and their revision under one lock.
-        let (sum, counted) = {
+        let (sum, counted, change) = {
             let counts = self.shared.counts.read();
-            (counts.sum(range), counts.revision)
+            let sum = counts.sum(range);
+            let changes_max = (sum.whole_keys as usize).saturating_mul(CHANGES_PER_KEY);
+            (sum, counts.revision, counts.recent.net_change(range, revision, changes_max))
         };
-        let newer = counted - revision;
-        let keys = sum.whole_keys + (sum.partial.len() as u64 * BLOCK_KEYS) as i64;
-        let correct = newer == 0
-            || newer <= CORRECTED_REVISIONS_MAX && newer.saturating_mul(KEYS_PER_RECORD) <= keys;
-        if sum.whole_keys == 0 || !correct {
+        let Some(change) = change.filter(|_| sum.whole_keys > 0) else {
             return count_live(view, range, revision);
-        }
-        let mut count = sum.whole_keys;
+        };
+        let mut count = sum.whole_keys - change;
         for partial in &sum.partial {
             count += count_live(view, partial, counted)?;
         }
-        if newer > 0 {
-            count -= self.live_key_change(view, range, revision, counted)?;
-        }
         Ok(count)
-    }
-
-    /// The net change in the number of live keys in the range from `from` to `to`.
-    fn live_key_change(
-        &self,
-        view: &impl View,
-        range: &KeyRange,
-        from: i64,
-        to: i64,
-    ) -> Result<i64, ScanError> {
-        let mut change = 0;
-        let mut failure = None;
-        self.shared.engine.scan_revisions(
-            Revision::new(from + 1, 0),
-            Revision::new(to, i64::MAX),
-            &mut |_, tombstone, record| {
-                let fields = view
-                    .charge(KEYS_PER_RECORD as usize)
-                    .and_then(|()| Ok(encoding::fields(&record.key_value)?));
-                match fields {
-                    Ok(fields) if !range.contains(fields.key) => {}
-                    Ok(_) if tombstone => change -= 1,
-                    Ok(fields) => change += i64::from(fields.version == 1),
-                    Err(error) => {
-                        failure = Some(error);
-                        return ControlFlow::Break(());
-                    }
-                }
-                ControlFlow::Continue(())
-            },
-        )?;
-        match failure {
-            Some(error) => Err(error),
-            None => Ok(change),
-        }
     }
 
     /// Resolves [`StoredEvent::previous`] to what a watcher should see: the key's state one main revision earlier, if

@@ -31,7 +31,7 @@ const FORMAT: u8 = 1;
 #[derive(Clone, Debug)]
 pub struct StoreOptions {
     /// The size of the apply thread's key metadata cache in bytes. The default of 16 MiB holds at least 114,000 keys.
-    /// 0 disables it.
+    /// 0 disables it. The log of recent creations and deletions takes another quarter of this, up to 8 MiB.
     pub metadata_cache_bytes: usize,
     /// The operation counters to update. Defaults to a fresh set.
     pub counters: Arc<StoreCounters>,
