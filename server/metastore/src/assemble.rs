@@ -156,6 +156,7 @@ pub fn state_machine(
             ..HubOptions::default()
         },
         metadata_cache_bytes: memory.metadata_cache,
+        deletion_bytes_max: memory.deletions,
         quota_bytes: config.quota_backend_bytes,
         warning_apply_duration: config.warning_apply_duration,
         election_timeout: config.election_timeout,

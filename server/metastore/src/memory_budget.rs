@@ -16,6 +16,8 @@ pub(crate) struct MemoryBudget {
     pub engine: usize,
     /// The apply thread's cache of key metadata.
     pub metadata_cache: usize,
+    /// The deletions of one batch, before they are spilled.
+    pub deletions: usize,
     /// Recent events, for watchers that are a little behind.
     pub recent_events: usize,
     /// Events between the apply thread and the watch hub.
@@ -43,6 +45,7 @@ impl MemoryBudget {
             // Beyond the default, only the caches benefit from more memory.
             engine: size(share(4, 80) + bytes.saturating_sub(DEFAULT_BYTES) / 2),
             metadata_cache: size(share(32, 256)),
+            deletions: size(share(32, 256)),
             recent_events: size(share(32, 16)),
             watch_inbox: size(share(8, 64)),
         }

@@ -12,7 +12,7 @@ use metastore_data_directory::applied_position;
 use metastore_data_directory::applied_position::APPLIED_KEY;
 use metastore_data_directory::members::Directory;
 use metastore_store::engine::{EngineError, ReadView, SharedEngine, Table};
-use metastore_store::export::{StoreRevisions, scan_leases};
+use metastore_store::export::{StoreRevisions, scan_history, scan_leases};
 use prost::Message;
 
 use super::etcd_messages::{
@@ -247,7 +247,7 @@ fn write_history<S: PageSink>(
 ) -> Result<(), ExportError> {
     builder.bucket("key")?;
     let mut outcome = Ok(());
-    view.scan_revisions(&mut |revision, tombstone, record| {
+    scan_history(view, &mut |revision, tombstone, record| {
         outcome = builder.row(&revision.to_key(tombstone), &record.key_value.0);
         match outcome {
             Ok(()) => ControlFlow::Continue(()),

@@ -32,6 +32,8 @@ pub struct StateOptions {
     pub watches: HubOptions,
     /// The size of the apply thread's key metadata cache.
     pub metadata_cache_bytes: usize,
+    /// See [`StoreOptions::deletion_bytes_max`].
+    pub deletion_bytes_max: usize,
     /// `--quota-backend-bytes`. `None`: no limit.
     pub quota_bytes: Option<u64>,
     /// `--warning-apply-duration`: a command that takes longer to execute is logged.
@@ -87,6 +89,7 @@ impl State {
     ) -> Result<Self, EngineError> {
         let store_options = StoreOptions {
             metadata_cache_bytes: options.metadata_cache_bytes,
+            deletion_bytes_max: options.deletion_bytes_max,
             ..StoreOptions::default()
         };
         let (applier, reader) = metastore_store::open(engine, store_options.clone())?;

@@ -562,7 +562,7 @@ impl Engine for RocksDbEngine {
         self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
         self.throttle.add(bytes);
         for range in deleted.into_iter().chain(detached) {
-            self.reclaimer.record(range);
+            self.reclaimer.record_removals(range);
         }
         Ok(())
     }

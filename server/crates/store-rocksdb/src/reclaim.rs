@@ -108,6 +108,7 @@ const fn fits(output_bytes: u64, free_bytes: u64) -> bool {
 pub(crate) struct Reclaimer {
     state: Arc<State>,
     thread: Option<JoinHandle<()>>,
+    last_removals: Mutex<Option<(SlowRange, Instant)>>,
 }
 
 struct State {
@@ -157,7 +158,7 @@ impl Reclaimer {
         let thread = thread::Builder::new().name("reclaim".into()).spawn(run);
         let thread =
             thread.map_err(|error| io_failed("starting a thread for", directory, error))?;
-        Ok(Self { state, thread: Some(thread) })
+        Ok(Self { state, thread: Some(thread), last_removals: Mutex::default() })
     }
 
     /// Records that a scan of `lower..=upper` visited `visited` rows while [`skipped_entries`] grew by `skipped`.
@@ -180,7 +181,19 @@ impl Reclaimer {
         }
     }
 
-    pub(crate) fn record(&self, new: SlowRange) {
+    /// Records a bulk deletion. A large one arrives in ascending chunks, so this extends the previous range.
+    pub(crate) fn record_removals(&self, mut new: SlowRange) {
+        let previous = self.last_removals.lock().replace((new.clone(), Instant::now()));
+        if let Some((SlowRange { family, upper: Some(upper), .. }, time)) = previous
+            && family == new.family
+            && time.elapsed() < POLL_INTERVAL
+        {
+            new.lower = upper.min(new.lower);
+        }
+        self.record(new);
+    }
+
+    fn record(&self, new: SlowRange) {
         let mut ranges = self.state.slow_ranges.lock();
         let mut merged = new.clone();
         for range in ranges

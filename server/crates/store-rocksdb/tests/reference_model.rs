@@ -24,7 +24,7 @@ fn the_store_agrees_with_the_model_on_few_keys() {
 
 #[test]
 fn the_store_agrees_with_the_model_on_many_keys() {
-    check(Shape::Wide, 1, 80);
+    check(Shape::Wide, 2, 80);
 }
 
 #[test]

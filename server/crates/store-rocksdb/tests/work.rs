@@ -22,6 +22,7 @@ use metastore_store::engine::{
     Direction, Engine, EngineError, EngineSize, LatestVisitor, RevisionVisitor, Row, RowParts,
     RowVisitor, Table, ViewVisitor, WriteBatch,
 };
+use metastore_store::export::scan_history;
 use metastore_store::{MemoryEngine, SharedEngine};
 use metastore_store_rocksdb::{RocksDbEngine, RocksDbOptions};
 use rocksdb::perf::{PerfContext, PerfMetric};
@@ -370,6 +371,52 @@ fn a_large_delete_does_not_load_all_values_for_watchers() {
         assert!(events[0].previous_key_value.is_some());
         assert!(store.reader.previous_key_value(events[99].previous).unwrap().is_some());
     });
+}
+
+#[test]
+fn a_large_delete_is_spilled_and_stays_atomic_for_reads_exports_and_checkpoints() {
+    const KEYS: usize = 1500;
+    let directory = tempfile::tempdir().unwrap();
+    let engine = rocksdb(&directory.path().join("store"));
+    let mut store = Store::open(engine.clone());
+    let prefix = "k".repeat(4000);
+    store.put_all(&prefix, 0..KEYS, b"value");
+    let state = |store: &Store| {
+        let mut exported = 0;
+        let mut count = |_, _, _| {
+            exported += 1;
+            ControlFlow::Continue(())
+        };
+        let reader = &store.reader;
+        reader.engine().with_view(&mut |view| scan_history(view, &mut count)).unwrap();
+        let keys = reader.range(&list(&prefix)).unwrap();
+        (
+            keys,
+            exported,
+            reader.key_count().unwrap(),
+            reader.hash().unwrap(),
+            reader.logical_bytes(),
+        )
+    };
+    let deleted_rows =
+        |store: &Store| store.reader.scan_rows(Table::DeletedKeys, b"").unwrap().len();
+    let before = state(&store);
+    let RangeRequest { key, range_end, .. } = list(&prefix);
+    store.execute(Request::DeleteRange(DeleteRangeRequest { key, range_end, prev_kv: false }));
+    assert!(deleted_rows(&store) > KEYS / 2, "most deletions are spilled");
+    assert!(state(&store) == before);
+
+    // A crash leaves the same files.
+    engine.checkpoint(&directory.path().join("copy"), Table::Meta, b"").unwrap();
+    let mut copy = Store::open(rocksdb(&directory.path().join("copy")));
+    assert_eq!(deleted_rows(&copy), 0);
+    assert!(state(&copy) == before);
+
+    assert!(store.apply([]).events[0].events.len() < KEYS / 2);
+    copy.delete_prefix(&prefix);
+    assert_eq!((deleted_rows(&store), store.reader.key_count().unwrap()), (KEYS, 0));
+    assert_eq!(state(&copy), state(&store));
+    assert_eq!(state(&Store::open(engine)), state(&store));
 }
 
 #[test]

@@ -21,7 +21,7 @@ use metastore_revision_model::{KeyRange, LatestRow, Revision, RevisionRecord};
 
 use crate::counters::UncommittedCounts;
 use crate::encoding::{self, Fields};
-use crate::engine::{Direction, EngineError, RowParts, SharedEngine, Table};
+use crate::engine::{Direction, EngineError, RowParts, SharedEngine, Table, WriteBatch};
 use crate::garbage::record_bytes;
 use crate::history_index;
 use crate::key_counts::{BLOCK_KEYS, BlockChanges, KeyCounts, SPLIT_KEYS, count_keys};
@@ -33,6 +33,7 @@ use crate::response::{
     CommandResponse, CommandResult, Committed, LeaseChange, RevisionEvents, StoredEvent,
 };
 use crate::shared::{SERVER_META_PREFIX, STATE_ROW, Shared, StoreOptions, StoreState};
+use crate::spill;
 use crate::validate::LEASE_TTL_MAX_SECONDS;
 use crate::view::{ScanError, count_live};
 
@@ -53,6 +54,9 @@ pub struct Applier {
     leases: HashMap<i64, LeaseRecord>,
     cache: MetadataCache,
     key_changes_bytes_max: usize,
+    /// The memory of the deletions in the overlay.
+    deletion_bytes: usize,
+    deletion_bytes_max: usize,
     /// Negative cache: keys that the prefetch did not find, so that creating them needs no second lookup.
     absent: HashSet<Bytes>,
     /// What is left of [`PREVIOUS_BYTES_PER_COMMAND`]; 0 if no watcher wants previous pairs.
@@ -65,13 +69,16 @@ pub struct Applier {
 /// The changes of the current command. They share one main revision.
 pub(crate) struct Write {
     begin: i64,
+    changes: i64,
     events: Vec<StoredEvent>,
+    /// The lowest and the highest key whose deletion was spilled.
+    spilled: Option<(Bytes, Bytes)>,
 }
 
 impl Write {
     /// The revision that a read inside the command sees and reports in its header.
     pub fn revision(&self) -> i64 {
-        self.begin + i64::from(!self.events.is_empty())
+        self.begin + i64::from(self.changes > 0)
     }
 
     /// The revision that the command's changes get.
@@ -79,8 +86,28 @@ impl Write {
         self.begin + 1
     }
 
-    fn next(&self) -> Revision {
-        Revision::new(self.main(), self.events.len() as i64)
+    /// Allocates the revision of the next change.
+    fn next(&mut self) -> Revision {
+        self.changes += 1;
+        Revision::new(self.main(), self.changes - 1)
+    }
+}
+
+/// Live keys that are about to be deleted, ascending.
+#[derive(Default)]
+struct DeletionChunk {
+    keys: Vec<(Bytes, Metadata)>,
+    bytes: usize,
+}
+
+impl DeletionChunk {
+    fn push(&mut self, key: Bytes, live: Metadata) {
+        self.bytes += spill::deletion_bytes(&key);
+        self.keys.push((key, live));
+    }
+
+    const fn is_full(&self) -> bool {
+        self.bytes >= spill::CHUNK_BYTES && self.keys.len() > 1
     }
 }
 
@@ -104,6 +131,8 @@ impl Applier {
             leases,
             cache: MetadataCache::new(options.metadata_cache_bytes),
             key_changes_bytes_max: (options.metadata_cache_bytes / 4).min(KEY_CHANGES_BYTES_MAX),
+            deletion_bytes: 0,
+            deletion_bytes_max: options.deletion_bytes_max,
             absent: HashSet::new(),
             previous_bytes_left: 0,
             counts_rebuilt: false,
@@ -284,12 +313,13 @@ impl Applier {
     /// The first half of [`commit`](Self::commit): writes the batch, while readers stay at the previous revision.
     pub(crate) fn write(&mut self) -> Result<BlockChanges, EngineError> {
         self.absent.clear();
+        self.deletion_bytes = 0;
         self.tally.publish(&self.shared.counters);
-        let changes = match self.block_changes() {
+        let changes = match self.block_changes()? {
             Some(changes) => changes,
             None => {
                 self.rebuild_key_counts()?;
-                self.block_changes().ok_or_else(|| {
+                self.block_changes()?.ok_or_else(|| {
                     EngineError::Corrupt("a deleted key is not in the store".to_owned())
                 })?
             }
@@ -310,12 +340,26 @@ impl Applier {
     }
 
     /// The new block counts, or `None` if the current ones turn out to be wrong.
-    fn block_changes(&self) -> Option<BlockChanges> {
-        let keys = self.overlay.keys.iter().filter_map(|(key, changed)| {
+    fn block_changes(&self) -> Result<Option<BlockChanges>, EngineError> {
+        let counts = self.shared.counts.read();
+        let mut changes = BlockChanges::new();
+        let mut is_valid = true;
+        if self.overlay.has_spilled {
+            spill::scan(&*self.shared.engine, self.overlay.committed_revision, |key, _, _| {
+                is_valid &= counts.count_change(&mut changes, &key, false);
+                Ok(())
+            })?;
+        }
+        for (key, changed) in &self.overlay.keys {
             let is_live = !changed.row.tombstone;
-            (is_live != changed.was_live).then_some((key, is_live))
-        });
-        self.shared.counts.read().changes(keys)
+            if is_live != changed.was_live {
+                is_valid &= counts.count_change(&mut changes, key, is_live);
+            }
+        }
+        Ok(is_valid.then(|| {
+            counts.merge_small_blocks(&mut changes);
+            changes
+        }))
     }
 
     fn store_blocks(&mut self, changes: &BlockChanges) {
@@ -418,15 +462,18 @@ impl Applier {
     // ---- key writes -------------------------------------------------------------------------
 
     pub(crate) fn begin(&self) -> Write {
-        Write { begin: self.state.revision, events: Vec::new() }
+        Write { begin: self.state.revision, changes: 0, events: Vec::new(), spilled: None }
     }
 
     /// Advances the revision if anything was written, and returns the revision after the command.
     pub(crate) fn finish(&mut self, write: Write) -> i64 {
         let revision = write.revision();
-        if !write.events.is_empty() {
+        if write.changes > 0 {
+            let omitted = write.spilled.map(|(lowest, highest)| {
+                Box::new(KeyRange::new(lowest, [&highest[..], b"\0"].concat().into()))
+            });
             self.state.revision = revision;
-            self.events.push(RevisionEvents { revision, events: write.events });
+            self.events.push(RevisionEvents { revision, events: write.events, omitted });
         }
         revision
     }
@@ -539,22 +586,58 @@ impl Applier {
     ) -> Result<DeleteRangeResponse, EngineError> {
         self.tally.deletes += 1;
         self.tally.ranges += u64::from(delete.prev_kv);
-        let range = KeyRange::new(delete.key.clone(), delete.range_end.clone());
-        let keys = self.live_keys(&range)?;
-        let mut previous_pairs = Vec::new();
-        let deleted = keys.len() as i64;
-        for (key, live) in keys {
-            let pair = if delete.prev_kv { Some(self.pair_at(live.revision)?) } else { None };
-            self.delete(write, &key, live, pair.as_ref())?;
-            if delete.prev_kv {
-                previous_pairs.extend(pair);
+        let mut rest = Some(KeyRange::new(delete.key.clone(), delete.range_end.clone()));
+        let mut response = DeleteRangeResponse::default();
+        while let Some(range) = rest {
+            let chunk;
+            (chunk, rest) = self.first_live_keys(&range)?;
+            response.deleted += chunk.keys.len() as i64;
+            self.delete_chunk(write, chunk, delete.prev_kv.then_some(&mut response.prev_kvs))?;
+        }
+        Ok(DeleteRangeResponse { header: header(write.revision()), ..response })
+    }
+
+    /// Deletes keys, and appends their pairs to `previous_pairs`. Spills them if the overlay has no room.
+    fn delete_chunk(
+        &mut self,
+        write: &mut Write,
+        chunk: DeletionChunk,
+        mut previous_pairs: Option<&mut Vec<EncodedKeyValue>>,
+    ) -> Result<(), EngineError> {
+        // Deleting a single key costs no more memory than putting it.
+        let may_spill = chunk.keys.len() > 1 && self.shared.engine.is_persistent();
+        let mut spilled = WriteBatch::default();
+        for (key, live) in chunk.keys {
+            let pair = match &mut previous_pairs {
+                Some(pairs) => {
+                    pairs.push(self.pair_at(live.revision)?);
+                    pairs.last()
+                }
+                None => None,
+            };
+            self.move_attachment(&key, live.lease, 0);
+            let is_committed = live.revision.main <= self.overlay.committed_revision;
+            if may_spill && is_committed && self.deletion_bytes >= self.deletion_bytes_max {
+                let revision = write.next();
+                self.cache.insert(&key, Metadata::deleted(revision));
+                self.state.bytes_added += spill::add(&mut spilled, key, live, revision);
+            } else {
+                self.deletion_bytes += spill::deletion_bytes(&key);
+                self.delete(write, &key, live, pair)?;
             }
         }
-        Ok(DeleteRangeResponse {
-            header: header(write.revision()),
-            deleted,
-            prev_kvs: previous_pairs,
-        })
+        if let Some(((first, _), (last, _))) = spilled.latest.first().zip(spilled.latest.last()) {
+            let (lowest, highest) = write
+                .spilled
+                .as_ref()
+                .map_or((first, last), |(lowest, highest)| (lowest.min(first), highest.max(last)));
+            write.spilled = Some((lowest.clone(), highest.clone()));
+            self.overlay.has_spilled = true;
+            self.overlay.last_deletion = write.main();
+            self.shared.last_deletion.store(write.main(), Ordering::Release);
+            self.shared.engine.write(spilled)?;
+        }
+        Ok(())
     }
 
     fn delete(
@@ -568,7 +651,6 @@ impl Applier {
         let stored = Fields { key, ..Fields::default() }.encode();
         let event_pair = Fields { key, mod_revision: revision.main, ..Fields::default() }.encode();
         let key = encoding::key(&stored)?;
-        self.move_attachment(&key, live.lease, 0);
         let row = LatestRow {
             revision,
             create_revision: 0,
@@ -698,7 +780,11 @@ impl Applier {
             return Ok(None);
         }
         let row = self.shared.engine.get_latest(key, RowParts::Metadata)?;
-        let metadata = row.as_ref().map(Metadata::from);
+        let mut metadata = row.as_ref().map(Metadata::from);
+        if metadata.is_none() && self.overlay.has_spilled {
+            let deletion = spill::find(&*self.shared.engine, self.overlay.committed_revision, key)?;
+            metadata = deletion.map(Metadata::deleted);
+        }
         if let Some(metadata) = metadata {
             self.cache.insert(key, metadata);
         }
@@ -709,24 +795,36 @@ impl Applier {
         Ok(self.metadata(key)?.filter(|metadata| !metadata.tombstone))
     }
 
-    fn live_keys(&mut self, range: &KeyRange) -> Result<Vec<(Bytes, Metadata)>, EngineError> {
+    /// The first chunk of a range's live keys, and the rest of the range if it has more.
+    fn first_live_keys(
+        &mut self,
+        range: &KeyRange,
+    ) -> Result<(DeletionChunk, Option<KeyRange>), EngineError> {
+        let mut chunk = DeletionChunk::default();
         if range.is_single() {
-            let live = self.live_metadata(&range.start)?;
-            return Ok(live.map(|live| (range.start.clone(), live)).into_iter().collect());
+            if let Some(live) = self.live_metadata(&range.start)? {
+                chunk.push(range.start.clone(), live);
+            }
+            return Ok((chunk, None));
         }
-        let mut keys = Vec::new();
+        let mut rest = None;
         self.overlay.scan_latest(
             range,
             Direction::Forward,
             RowParts::Metadata,
             &mut |key, row| {
+                let key = Bytes::copy_from_slice(key);
+                if chunk.is_full() {
+                    rest = Some(KeyRange { start: key, end: range.end.clone() });
+                    return ControlFlow::Break(());
+                }
                 if !row.tombstone {
-                    keys.push((Bytes::copy_from_slice(key), Metadata::from(&row)));
+                    chunk.push(key, Metadata::from(&row));
                 }
                 ControlFlow::Continue(())
             },
         )?;
-        Ok(keys)
+        Ok((chunk, rest))
     }
 
     /// The pair of a record that cannot have been compacted.
@@ -766,7 +864,7 @@ impl Applier {
 
     /// Counts the live keys in a range, including uncommitted changes.
     fn count(&self, range: &KeyRange) -> Result<i64, ScanError> {
-        if range.is_single() {
+        if range.is_single() || self.overlay.has_spilled {
             return count_live(&self.overlay, range, i64::MAX);
         }
         let sum = self.shared.counts.read().sum(range);
@@ -826,6 +924,7 @@ impl Applier {
             return Ok(Err(EtcdError::LeaseNotFound));
         }
         let mut write = self.begin();
+        let mut chunk = DeletionChunk::default();
         for key in self.lease_keys(revoke.id)? {
             let Some(live) = self.live_metadata(&key)? else {
                 return Err(EngineError::Corrupt(format!(
@@ -833,9 +932,13 @@ impl Applier {
                     revoke.id
                 )));
             };
-            self.delete(&mut write, &key, live, None)?;
+            chunk.push(key, live);
+            if chunk.is_full() {
+                self.delete_chunk(&mut write, std::mem::take(&mut chunk), None)?;
+            }
             self.tally.deletes += 1;
         }
+        self.delete_chunk(&mut write, chunk, None)?;
         let row = LeaseRecord::row_key(revoke.id);
         self.overlay.set_row(Table::Lease, row, None);
         self.state.bytes_added -= LEASE_BYTES;

@@ -191,7 +191,7 @@ pub type ViewVisitor<'a> = dyn FnMut(&dyn ReadView) -> Result<(), EngineError> +
 
 /// A consistent point-in-time view that later writes do not affect. Used for exports.
 pub trait ReadView {
-    /// Visits the whole history, ascending.
+    /// Visits all records, ascending. [`crate::export::scan_history`] leaves out the uncommitted ones.
     fn scan_revisions(&self, visit: &mut RevisionVisitor<'_>) -> Result<(), EngineError>;
 
     /// Visits the rows of an auxiliary table with this key prefix, ascending. A view may omit the history index.

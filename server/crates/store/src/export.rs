@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 
 use metastore_revision_model::RecordError;
 
-use crate::engine::{EngineError, ReadView, Table};
+use crate::engine::{EngineError, ReadView, RevisionVisitor, Table};
 use crate::lease_rows::LeaseRecord;
 use crate::shared::{COLLECTED_ROW, CollectedState, STATE_ROW, StoreState};
 
@@ -41,6 +41,23 @@ impl StoreRevisions {
             finished_compact_revision: collected.finished,
         })
     }
+}
+
+/// Visits the committed history, ascending.
+///
+/// # Errors
+/// [`EngineError`] if the engine fails or a row is corrupt.
+pub fn scan_history(
+    view: &dyn ReadView,
+    visit: &mut RevisionVisitor<'_>,
+) -> Result<(), EngineError> {
+    let committed = StoreRevisions::of(view)?.revision;
+    view.scan_revisions(&mut |revision, tombstone, record| {
+        if revision.main > committed {
+            return ControlFlow::Break(());
+        }
+        visit(revision, tombstone, record)
+    })
 }
 
 /// Visits the leases in the order of their ids.

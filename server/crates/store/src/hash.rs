@@ -72,9 +72,9 @@ pub(crate) fn hash_at(
 
 /// Hashes everything that clients can change. Stable across restarts, and equal on members that have collected the
 /// same garbage.
-pub(crate) fn hash_all(engine: &dyn Engine) -> Result<u32, EngineError> {
+pub(crate) fn hash_all(engine: &dyn Engine, revision: i64) -> Result<u32, EngineError> {
     let mut hash = crc32c::crc32c(BUCKET_NAME);
-    let to = Revision::new(i64::MAX, i64::MAX);
+    let to = Revision::new(revision, i64::MAX);
     scan(engine, Revision::NONE, to, |at, tombstone, record| {
         append(&mut hash, at, tombstone, record);
         Ok(())

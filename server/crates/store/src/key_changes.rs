@@ -35,6 +35,10 @@ impl KeyChanges {
     /// Appends the next revision, and evicts the oldest changes beyond `bytes_max`.
     pub fn push(&mut self, committed: &RevisionEvents, bytes_max: usize) {
         let revision = committed.revision;
+        if committed.omitted.is_some() {
+            *self = Self::new(revision);
+            return;
+        }
         for event in committed.events.iter().filter(|event| event.created || event.tombstone) {
             self.bytes += CHANGE_BYTES + event.key.len();
             let key = event.key[..].into();

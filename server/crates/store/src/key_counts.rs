@@ -12,6 +12,7 @@ use metastore_revision_model::{KeyRange, RangeEnd, RecordError};
 
 use crate::engine::{Direction, EngineError, RowParts, SharedEngine};
 use crate::key_changes::KeyChanges;
+use crate::spill;
 
 /// Live keys in a block after a split. Small enough that the two partial scans of a count cost
 /// little more than their seeks, large enough that a million keys need 8000 blocks (600 KB).
@@ -70,24 +71,13 @@ impl KeyCounts {
         }
     }
 
-    /// The new block counts after keys were created (true) or deleted (false), in ascending order. Returns `None` if a
-    /// count would underflow, which means that the counts are wrong.
-    pub fn changes<'a>(
-        &self,
-        keys: impl Iterator<Item = (&'a Bytes, bool)>,
-    ) -> Option<BlockChanges> {
-        let mut changes = BlockChanges::new();
-        for (key, created) in keys {
-            let (fence, count) = self.block_of(key);
-            let changed = changes
-                .entry(fence.clone())
-                .or_insert(Some(count))
-                .as_mut()
-                .expect("no fence is removed before all keys are counted");
-            *changed = if created { changed.checked_add(1)? } else { changed.checked_sub(1)? };
-        }
-        self.merge_small_blocks(&mut changes);
-        Some(changes)
+    /// Adds a key's creation or deletion to `changes`. Returns false if a count would underflow, which means that the
+    /// counts are wrong.
+    pub fn count_change(&self, changes: &mut BlockChanges, key: &Bytes, created: bool) -> bool {
+        let (fence, count) = self.block_of(key);
+        let changed = changes.entry(fence.clone()).or_insert(Some(count));
+        *changed = changed.and_then(|count| count.checked_add_signed(if created { 1 } else { -1 }));
+        changed.is_some()
     }
 
     /// The changes that turn these blocks into those of `other`.
@@ -197,7 +187,8 @@ impl KeyCounts {
         self.blocks.range(after).next().map(|(fence, _)| fence)
     }
 
-    fn merge_small_blocks(&self, changes: &mut BlockChanges) {
+    /// Completes `changes` after all keys are counted.
+    pub fn merge_small_blocks(&self, changes: &mut BlockChanges) {
         let small: Vec<Bytes> = changes
             .iter()
             .filter(|(fence, count)| !fence.is_empty() && count.unwrap_or(0) < MERGE_KEYS)
@@ -221,7 +212,7 @@ impl KeyCounts {
     }
 }
 
-/// Builds the counts by scanning the engine, which must be at `revision`.
+/// Builds the counts by scanning the engine, whose last commit must be at `revision`.
 pub(crate) fn count_keys(engine: &SharedEngine, revision: i64) -> Result<KeyCounts, EngineError> {
     let mut counts = KeyCounts::new(revision);
     let mut fence = Bytes::new();
@@ -241,6 +232,11 @@ pub(crate) fn count_keys(engine: &SharedEngine, revision: i64) -> Result<KeyCoun
         },
     )?;
     counts.set(fence, in_block);
+    spill::scan(&**engine, revision, |key, _, _| {
+        let (fence, count) = counts.block_of(&key);
+        counts.set(fence.clone(), count + 1);
+        Ok(())
+    })?;
     Ok(counts)
 }
 
@@ -283,14 +279,15 @@ mod tests {
     #[test]
     fn small_blocks_merge_into_their_predecessor() {
         let mut counts = counts(&[("", 50), ("d", 32), ("h", 1)]);
-        let deleted = [(Bytes::from("e"), false), (Bytes::from("i"), false)];
-        let changes = counts.changes(deleted.iter().map(|(key, created)| (key, *created)));
-        counts.apply(changes.expect("the keys were counted"));
+        let mut changes = BlockChanges::new();
+        for key in ["e", "i"] {
+            assert!(counts.count_change(&mut changes, &key.into(), false));
+        }
+        counts.merge_small_blocks(&mut changes);
+        counts.apply(changes);
         assert_eq!(counts.blocks, BTreeMap::from([(Bytes::new(), 81)]), "50 + 31 + 0");
-        let uncounted = [Bytes::from("x")];
         let mut counts = self::counts(&[("m", 0)]);
-        let deleted = uncounted.iter().map(|key| (key, false));
-        assert_eq!(counts.changes(deleted), None);
+        assert!(!counts.count_change(&mut BlockChanges::new(), &"x".into(), false));
         let counted = self::counts(&[("", 3), ("d", 5)]);
         counts.apply(counts.changes_to(&counted));
         assert_eq!(counts.blocks, counted.blocks);

@@ -45,6 +45,7 @@ pub mod reference_model;
 mod response;
 mod shared;
 mod snapshot_file;
+mod spill;
 mod txn;
 pub mod validate;
 mod view;

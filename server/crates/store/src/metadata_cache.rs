@@ -23,6 +23,11 @@ pub(crate) struct Metadata {
 }
 
 impl Metadata {
+    /// The state of a key that was deleted at `revision`.
+    pub const fn deleted(revision: Revision) -> Self {
+        Self { revision, create_revision: 0, version: 0, lease: 0, tombstone: true }
+    }
+
     /// The `previous` link for a change at `main` to a key in state `before`. A deleted key has no row, so only a
     /// tombstone from the same revision is known on every member and can be linked.
     pub fn predecessor(before: Option<Self>, main: i64) -> Revision {

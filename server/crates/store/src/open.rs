@@ -16,6 +16,7 @@ use crate::key_counts::KeyCounts;
 use crate::lease_rows::LeaseRecord;
 use crate::reader::Reader;
 use crate::shared::{COLLECTED_ROW, CollectedState, STATE_ROW, Shared, StoreOptions, StoreState};
+use crate::spill;
 
 /// Opens the store in `engine`, which may be empty.
 ///
@@ -30,6 +31,7 @@ pub fn open(engine: SharedEngine, options: StoreOptions) -> Result<(Applier, Rea
         Some(stored) => CollectedState::decode(&stored)?,
         None => CollectedState::new(),
     };
+    spill::roll_back(&*engine, state.revision)?;
     check_state(&engine, &state, &collected)?;
     let (counts, counts_are_complete) = load_counts(&engine, state.revision)?;
     let leases = load_leases(&engine)?;

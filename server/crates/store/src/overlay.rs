@@ -11,6 +11,7 @@ use crate::engine::{
     Direction, EngineError, LatestVisitor, Row, RowParts, RowVisitor, Table, WriteBatch,
 };
 use crate::shared::Shared;
+use crate::spill::SPILLED_ROW;
 use crate::view::{ScanError, View};
 
 /// A key that uncommitted commands changed.
@@ -28,6 +29,8 @@ pub(crate) struct Overlay {
     pub committed_revision: i64,
     /// No key was deleted after this revision.
     pub last_deletion: i64,
+    /// Whether the engine has [spilled](crate::spill) deletions.
+    pub has_spilled: bool,
     pub keys: BTreeMap<Bytes, ChangedKey>,
     /// New records, in the order of their revisions.
     pub history: Vec<(Revision, bool, RevisionRecord)>,
@@ -39,6 +42,7 @@ impl Overlay {
         Self {
             committed_revision: shared.revision(),
             last_deletion: shared.revision(),
+            has_spilled: false,
             shared,
             keys: BTreeMap::new(),
             history: Vec::new(),
@@ -51,14 +55,13 @@ impl Overlay {
         &self,
         revision: Revision,
     ) -> Result<Option<(bool, RevisionRecord)>, EngineError> {
-        if revision.main <= self.committed_revision {
-            return self.shared.engine.get_revision(revision);
-        }
-        let position = self.history.binary_search_by_key(&revision, |(revision, _, _)| *revision);
-        Ok(position.ok().map(|index| {
+        if revision.main > self.committed_revision
+            && let Ok(index) = self.history.binary_search_by_key(&revision, |(at, _, _)| *at)
+        {
             let (_, tombstone, record) = &self.history[index];
-            (*tombstone, record.clone())
-        }))
+            return Ok(Some((*tombstone, record.clone())));
+        }
+        self.shared.engine.get_revision(revision)
     }
 
     pub fn get_row(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
@@ -141,6 +144,9 @@ impl Overlay {
 
     /// Moves everything into a batch.
     pub fn take_batch(&mut self) -> WriteBatch {
+        if std::mem::take(&mut self.has_spilled) {
+            self.set_row(Table::Meta, SPILLED_ROW, None);
+        }
         let keys = std::mem::take(&mut self.keys);
         let rows = std::mem::take(&mut self.rows);
         WriteBatch {

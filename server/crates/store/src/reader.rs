@@ -389,7 +389,7 @@ impl Reader {
     /// # Errors
     /// [`EngineError`] if the engine fails.
     pub fn hash(&self) -> Result<u32, EngineError> {
-        hash::hash_all(&*self.shared.engine)
+        hash::hash_all(&*self.shared.engine, self.revision())
     }
 
     /// Looks up a lease.
@@ -797,7 +797,11 @@ impl EventCollector {
         };
         match self.batches.last_mut() {
             Some(batch) if batch.revision == revision.main => batch.events.push(event),
-            _ => self.batches.push(RevisionEvents { revision: revision.main, events: vec![event] }),
+            _ => self.batches.push(RevisionEvents {
+                revision: revision.main,
+                events: vec![event],
+                omitted: None,
+            }),
         }
         Ok(ControlFlow::Continue(()))
     }

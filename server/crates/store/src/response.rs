@@ -7,7 +7,7 @@ use metastore_proto::etcdserverpb::{
     CompactionResponse, DeleteRangeResponse, LeaseCheckpointResponse, LeaseGrantResponse,
     LeaseRevokeResponse, PutResponse, TxnResponse,
 };
-use metastore_revision_model::Revision;
+use metastore_revision_model::{KeyRange, Revision};
 
 /// The result of a command. Errors are deterministic, too: every member computes the same one, and nothing changes.
 pub type CommandResult = Result<CommandResponse, EtcdError>;
@@ -45,8 +45,11 @@ pub struct Committed {
 pub struct RevisionEvents {
     /// The main revision.
     pub revision: i64,
-    /// Its changes, in the order of their sub-revisions. Never empty.
+    /// Its changes, in the order of their sub-revisions. Never empty, unless some are omitted.
     pub events: Vec<StoredEvent>,
+    /// A commit omits the events of a deletion that is too large for memory. Their keys are in this range, and
+    /// [`crate::Reader::events`] returns them all.
+    pub omitted: Option<Box<KeyRange>>,
 }
 
 /// One change of one key, as watchers see it.

@@ -33,13 +33,20 @@ pub struct StoreOptions {
     /// The size of the apply thread's key metadata cache in bytes. The default of 16 MiB holds at least 114,000 keys.
     /// 0 disables it. The log of recent creations and deletions takes another quarter of this, up to 8 MiB.
     pub metadata_cache_bytes: usize,
+    /// The memory for the deletions of one batch, in bytes. Further ones are spilled to a persistent engine, and their
+    /// events are [omitted](crate::RevisionEvents::omitted). The default of 16 MiB holds about 12,000.
+    pub deletion_bytes_max: usize,
     /// The operation counters to update. Defaults to a fresh set.
     pub counters: Arc<StoreCounters>,
 }
 
 impl Default for StoreOptions {
     fn default() -> Self {
-        Self { metadata_cache_bytes: 16 << 20, counters: Arc::default() }
+        Self {
+            metadata_cache_bytes: 16 << 20,
+            deletion_bytes_max: 16 << 20,
+            counters: Arc::default(),
+        }
     }
 }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::WatchCreateRequest;
+use metastore_revision_model::KeyRange;
 use metastore_store::EngineError;
 use slotmap::SlotMap;
 
@@ -420,6 +421,11 @@ impl Core {
         let taken = self.inbox.take(self.processed, bytes_max, RESPONSE_REVISIONS_MAX);
         let worked = !taken.revisions.is_empty() || taken.resume_at.is_some();
         let first = self.processed + 1;
+        for omitted in taken.revisions.iter().filter_map(|revision| revision.omitted.as_ref()) {
+            self.unsync_where(|range| {
+                range.contains(&omitted.start) || omitted.contains(&range.start)
+            });
+        }
         for revision in taken.revisions {
             self.collect(&revision)?;
             self.ring.push(Arc::new(revision));
@@ -510,18 +516,24 @@ impl Core {
 
     /// Unsyncs all watchers, because the changes from `processed` to `resume_at` are only in the history.
     fn unsync_all(&mut self, resume_at: i64) {
+        self.unsync_where(|_| true);
+        self.processed = resume_at;
+        self.ring.restart(resume_at + 1);
+    }
+
+    /// Makes the synced watchers of the matching ranges catch up from the history.
+    fn unsync_where(&mut self, matches: impl Fn(&KeyRange) -> bool) {
         let behind: Vec<WatcherKey> = self
             .watchers
             .iter()
             .filter(|(_, watcher)| matches!(watcher.state, WatcherState::Synced { .. }))
+            .filter(|(_, watcher)| matches(&self.groups[watcher.group].selector.range))
             .map(|(key, _)| key)
             .collect();
         for key in behind {
             let min_revision = self.unsync(key);
             self.enqueue(key, min_revision.max(self.processed + 1));
         }
-        self.processed = resume_at;
-        self.ring.restart(resume_at + 1);
     }
 
     /// Switches to a new history after a snapshot was installed.

@@ -39,6 +39,9 @@ impl Ring {
     }
 
     pub(crate) fn push(&mut self, revision: Arc<RevisionEvents>) {
+        if revision.omitted.is_some() {
+            return self.restart(revision.revision + 1);
+        }
         let bytes = memory_bytes(&revision);
         self.events += revision.events.len();
         self.bytes += bytes;
@@ -95,7 +98,7 @@ mod tests {
             previous: Revision::NONE,
             previous_key_value: None,
         };
-        Arc::new(RevisionEvents { revision: number, events: vec![event] })
+        Arc::new(RevisionEvents { revision: number, events: vec![event], omitted: None })
     }
 
     fn numbers(read: (Vec<Arc<RevisionEvents>>, i64)) -> (Vec<i64>, i64) {

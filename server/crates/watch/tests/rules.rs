@@ -637,6 +637,22 @@ fn an_inbox_overflow_makes_all_watchers_catch_up() {
 }
 
 #[test]
+fn omitted_events_come_from_the_history_and_leave_other_watchers_synced() {
+    let mut store = Fixture::new();
+    store.apply(txn(&[("k1", Some("v")), ("k2", Some("v"))]));
+    let mut client = store.client();
+    client.create(&watch_prefix("k"));
+    client.create(&watch("other"));
+    store.commit([txn(&[("k1", None), ("k2", None)])]);
+    store.omit_last_event();
+    store.put("other", "v");
+    store.hub.dispatch_step().unwrap();
+    assert_eq!(client.all(), ["1 @4: PUT other=v (4)"]);
+    store.settle();
+    assert_eq!(client.all(), ["0 @4: DELETE k1 (3) DELETE k2 (3)"]);
+}
+
+#[test]
 fn watchers_resume_at_their_revision_after_a_snapshot_install() {
     let mut store = Fixture::new();
     let mut client = store.client();

@@ -200,7 +200,8 @@ impl Simulation {
     fn step(&mut self) {
         match self.random.below(100) {
             0..25 => self.change(),
-            25..40 => self.store.publish(),
+            25..38 => self.store.publish(),
+            38..40 => self.store.omit_last_event(),
             40..55 => {
                 self.store.hub.dispatch_step().unwrap();
             }

@@ -54,6 +54,7 @@ fn open(kind: EngineKind, dir: &Path) -> Arc<StateMachine> {
     let options = StateOptions {
         watches: HubOptions::default(),
         metadata_cache_bytes: 1 << 20,
+        deletion_bytes_max: 1 << 20,
         quota_bytes: None,
         warning_apply_duration: Duration::from_secs(10),
         election_timeout: Duration::from_secs(1),

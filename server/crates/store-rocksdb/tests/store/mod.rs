@@ -24,13 +24,15 @@ impl Store {
         Self { applier, reader }
     }
 
+    pub fn execute(&mut self, request: Request) {
+        let command = Command { request: Some(request), ..Command::default() };
+        let result = self.applier.execute(&command, 1).expect("the engine works");
+        result.expect("the command is possible");
+    }
+
     /// Executes the requests and commits them as one batch.
     pub fn apply(&mut self, requests: impl IntoIterator<Item = Request>) -> Committed {
-        for request in requests {
-            let command = Command { request: Some(request), ..Command::default() };
-            let result = self.applier.execute(&command, 1).expect("the engine works");
-            result.expect("the command is possible");
-        }
+        requests.into_iter().for_each(|request| self.execute(request));
         self.applier.commit().expect("the engine works")
     }
 

@@ -31,6 +31,7 @@ pub fn check_engine(engine: SharedEngine, seed: u64, shape: Shape, steps: usize)
     // The cache is sometimes too small, and sometimes disabled.
     let options = StoreOptions {
         metadata_cache_bytes: [0, 3000, 32 << 20][random.below(3) as usize],
+        deletion_bytes_max: [0, 3000, 32 << 20][(seed % 3) as usize],
         ..StoreOptions::default()
     };
     let (applier, reader) = open(engine.clone(), options.clone()).expect("the engine is empty");
@@ -38,7 +39,8 @@ pub fn check_engine(engine: SharedEngine, seed: u64, shape: Shape, steps: usize)
         Run { random, model: ReferenceModel::new(), applier, reader, wants_previous: false };
     for _ in 0..steps {
         run.step();
-        if run.random.one_in(60) {
+        if run.random.one_in(30) {
+            run.execute_without_commit();
             let (applier, reader) = open(engine.clone(), options.clone()).expect("it was closed");
             run.applier = applier;
             run.reader = reader;
@@ -267,6 +269,18 @@ impl Run {
         }
     }
 
+    /// Executes commands that a crash will lose. Their spilled deletions must stay invisible.
+    fn execute_without_commit(&mut self) {
+        let hash = self.reader.hash().expect("the engine works");
+        for _ in 0..self.random.below(4 * BATCH_COMMANDS_MAX) {
+            let command = self.random.command(self.applier.revision());
+            let _ = self.applier.execute(&command, 7).expect("the engine works");
+            self.check_range();
+        }
+        self.check_leases();
+        assert_eq!(self.reader.hash().expect("the engine works"), hash);
+    }
+
     fn execute_batch(&mut self) {
         const TERM: u64 = 7;
         let before = self.model.revision();
@@ -308,8 +322,28 @@ impl Run {
         assert_eq!(committed.revision, self.model.revision());
         // Changes that were written and compacted in one batch are in the events and not in the model.
         if self.model.compact_revision() <= before {
-            self.check_batches(&committed.events, before + 1, self.wants_previous);
+            let batches: Vec<_> =
+                committed.events.iter().map(|batch| self.complete(batch)).collect();
+            self.check_batches(&batches, before + 1, self.wants_previous);
         }
+    }
+
+    /// Adds the omitted events from the history.
+    fn complete(&self, batch: &RevisionEvents) -> RevisionEvents {
+        let mut complete = batch.clone();
+        if let Some(range) = &batch.omitted {
+            let scan = self.reader.events(
+                batch.revision,
+                batch.revision,
+                0,
+                &|key| range.contains(key),
+                true,
+            );
+            complete.events.append(&mut scan.expect("it is readable").batches[0].events);
+            complete.events.sort_by_key(|event| event.revision);
+            complete.events.dedup_by_key(|event| event.revision);
+        }
+        complete
     }
 
     fn check_batches(&self, batches: &[RevisionEvents], from: i64, with_previous: bool) {

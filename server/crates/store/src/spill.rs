@@ -1,0 +1,122 @@
+//! Spills large deletions to the engine before their batch commits, so that they need bounded memory.
+//!
+//! A short request can delete millions of keys. If that exhausted the memory, it would do so on every member, and
+//! again at each replay of the log.
+//!
+//! Only deletions of committed versions are spilled. Readers stay at the published revision, and find those versions
+//! in the history index. A crash or a checkpoint can capture spilled deletions without their commit. [`roll_back`]
+//! undoes them when the store is opened, and the log then replays the command.
+
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+use metastore_revision_model::{LatestRow, Revision, RevisionRecord};
+
+use crate::encoding::{self, Fields};
+use crate::engine::{Direction, Engine, EngineError, Table, WriteBatch};
+use crate::garbage::record_bytes;
+use crate::history_index;
+use crate::metadata_cache::Metadata;
+use crate::view::ScanError;
+
+/// This row of `meta` exists while the engine has uncommitted deletions. Without it, such records are corruption.
+pub(crate) const SPILLED_ROW: Bytes = Bytes::from_static(b"store/spilled");
+
+/// Deletions are scanned, spilled and rolled back in chunks of about this much memory.
+pub(crate) const CHUNK_BYTES: usize = 4 << 20;
+
+/// Estimates the memory of an uncommitted deletion: its rows in the overlay and in the batch, and its event.
+pub(crate) const fn deletion_bytes(key: &[u8]) -> usize {
+    1024 + 8 * key.len()
+}
+
+/// Adds the deletion of a committed version to a batch. Returns the logical size of its record.
+pub(crate) fn add(batch: &mut WriteBatch, key: Bytes, live: Metadata, revision: Revision) -> i64 {
+    if batch.is_empty() {
+        batch.rows.push((Table::Meta, SPILLED_ROW, Some(Bytes::new())));
+    }
+    let key_value = Fields { key: &key, ..Fields::default() }.encode();
+    let record = RevisionRecord { previous: live.revision, key_value };
+    let bytes = record_bytes(&record);
+    let row = history_index::row_key(&key, revision);
+    batch.rows.push((Table::DeletedKeys, row, Some(history_index::row_value(live))));
+    batch.put_revisions.push((revision, true, record));
+    batch.latest.push((key, None));
+    bytes
+}
+
+/// The revision of a key's spilled deletion, if it has one.
+pub(crate) fn find(
+    engine: &dyn Engine,
+    committed: i64,
+    key: &[u8],
+) -> Result<Option<Revision>, EngineError> {
+    let lower = history_index::first_after(key, committed);
+    let upper = history_index::first_after(key, i64::MAX);
+    let mut found = None;
+    engine.scan_range(
+        Table::DeletedKeys,
+        &lower,
+        Some(&upper),
+        Direction::Forward,
+        &mut |row, _| {
+            found = Some(history_index::change_of(row));
+            ControlFlow::Break(())
+        },
+    )?;
+    Ok(found.transpose()?)
+}
+
+/// Visits the key, the revision and the deleted version's revision of each spilled deletion.
+pub(crate) fn scan(
+    engine: &dyn Engine,
+    committed: i64,
+    mut visit: impl FnMut(Bytes, Revision, Revision) -> Result<(), EngineError>,
+) -> Result<(), EngineError> {
+    let mut visit = |revision, tombstone: bool, record: RevisionRecord| {
+        if !tombstone || record.previous.main > committed {
+            return Err(EngineError::Corrupt(format!(
+                "revision {revision} is neither committed nor a spilled deletion"
+            )));
+        }
+        visit(encoding::key(&record.key_value)?, revision, record.previous)
+    };
+    let mut result = Ok(());
+    let (from, to) = (Revision::new(committed + 1, 0), Revision::new(i64::MAX, i64::MAX));
+    engine.scan_revisions(from, to, &mut |revision, tombstone, record| {
+        result = visit(revision, tombstone, record);
+        if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    })?;
+    result
+}
+
+/// Undoes all spilled deletions. Each is undone atomically, so this can resume after another crash.
+pub(crate) fn roll_back(engine: &dyn Engine, committed: i64) -> Result<(), EngineError> {
+    if engine.get_row(Table::Meta, &SPILLED_ROW)?.is_none() {
+        return Ok(());
+    }
+    let mut batch = WriteBatch::default();
+    let mut bytes = 0;
+    scan(engine, committed, |key, deletion, revision| {
+        let Some((false, RevisionRecord { previous, key_value })) =
+            engine.get_revision(revision)?
+        else {
+            return Err(ScanError::Gone(revision).into_engine_error());
+        };
+        bytes += deletion_bytes(&key) + key_value.0.len();
+        let Fields { create_revision, version, lease, .. } = encoding::fields(&key_value)?;
+        let (tombstone, key_value) = (false, Some(key_value));
+        let row =
+            LatestRow { revision, create_revision, version, lease, previous, tombstone, key_value };
+        batch.rows.push((Table::DeletedKeys, history_index::row_key(&key, deletion), None));
+        batch.delete_revisions.push((deletion, true));
+        batch.latest.push((key, Some(row)));
+        if bytes >= CHUNK_BYTES {
+            bytes = 0;
+            engine.write(std::mem::take(&mut batch))?;
+        }
+        Ok(())
+    })?;
+    batch.rows.push((Table::Meta, SPILLED_ROW, None));
+    engine.write(batch)
+}
