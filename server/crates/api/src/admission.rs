@@ -3,12 +3,11 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use http::{Extensions, HeaderMap, Request, Response};
 use metastore_grpc::connection::ClientAddress;
-use metastore_grpc::frame::{self, PREFIX_BYTES};
+use metastore_grpc::frame::PREFIX_BYTES;
 use metastore_grpc::{
     CallType, CountedCall, RequestBody, ResponseBody, Rpc, call, client_versions, counters,
 };
@@ -27,7 +26,7 @@ use tonic::server::Grpc;
 use tonic::{Code, Status};
 use tower::service_fn;
 
-use crate::Services;
+use crate::{Services, large_response};
 
 /// Metadata key with which a client asks to fail fast when there is no leader.
 const REQUIRE_LEADER_KEY: &str = "hasleader";
@@ -283,21 +282,19 @@ impl Call {
             warn_slow_unary(self.rpc.path(), self.remote, elapsed, request, response);
         }
         let outcome = response.and_then(|response| {
-            let response = frame::encode(&response);
-            let reserved = self.reserve_response(&response)?;
-            Ok((response, reserved))
+            let length = response.encoded_len();
+            Ok((response, length, self.reserve_response(PREFIX_BYTES + length)?))
         });
         match outcome {
-            Ok((response, reserved)) => {
-                self.counted.sent(1, response.len() - PREFIX_BYTES);
+            Ok((response, length, reserved)) => {
+                self.counted.sent(1, length);
                 self.counted.end(Code::Ok);
-                let list_reservation = self.list_reservation.into_inner();
-                let response = call::success(response);
-                // Hold the reservations until the client has read the response.
-                match (reserved, list_reservation) {
-                    (None, None) => response,
-                    guards => response.map(|body| body.holding(guards)),
-                }
+                let guards = Some((reserved, self.list_reservation.into_inner()));
+                large_response::success(
+                    response,
+                    length,
+                    guards.filter(|guards| !matches!(guards, (None, None))),
+                )
             }
             Err(status) => {
                 self.counted.end(status.code());
@@ -307,17 +304,17 @@ impl Call {
     }
 
     /// Swaps the request's byte reservation for one that covers the response. `None`: the response is not counted.
-    fn reserve_response(&mut self, response: &Bytes) -> Result<Option<Reservation>, Status> {
+    fn reserve_response(&mut self, bytes: usize) -> Result<Option<Reservation>, Status> {
         let Some(reservation) = self.reservation.take() else {
             return Ok(None);
         };
         let BytesReservation { limits, client, request } = *reservation;
         drop(request);
-        match limits.reserve(&client, Resource::Bytes, response.len() as u64) {
+        match limits.reserve(&client, Resource::Bytes, bytes as u64) {
             Ok(reserved) => Ok(Some(reserved)),
             Err(error) if self.rpc.is_idempotent() => Err(error.into()),
             // The request has been executed, and `too many requests` would make the client retry it.
-            Err(_) if response.len() <= SMALL_RESPONSE_BYTES => Ok(None),
+            Err(_) if bytes <= SMALL_RESPONSE_BYTES => Ok(None),
             Err(_) => Err(Status::unknown(
                 "the request was executed, but its response exceeds --client-max-inflight-bytes",
             )),

@@ -20,6 +20,7 @@ mod election;
 pub mod fuzzing;
 mod health;
 mod key_value;
+mod large_response;
 mod lease;
 mod lock;
 mod maintenance;

@@ -7,8 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use http_body::{Body as HttpBody, Frame, SizeHint};
-use http_body_util::BodyExt;
 use http_body_util::combinators::UnsyncBoxBody;
+use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Incoming;
 use tonic::Status;
 use tonic::body::Body;
@@ -132,6 +132,17 @@ impl ResponseBody {
         Self::Streaming(body.boxed_unsync())
     }
 
+    /// The body of a successful call, whose pieces are produced on demand. Each holds a clone of `guard`.
+    pub fn of_pieces(
+        pieces: impl Iterator<Item = Bytes> + Send + 'static,
+        guard: impl Clone + Send + 'static,
+    ) -> Self {
+        let data =
+            pieces.map(move |inner| Bytes::from_owner(WithGuard { inner, _guard: guard.clone() }));
+        let frames = data.map(Frame::data).chain([success_trailers()]);
+        Self::streaming(StreamBody::new(futures::stream::iter(frames.map(Ok))))
+    }
+
     /// Keeps `guard` until the last byte has been sent, or until the client is gone.
     #[must_use]
     pub fn holding<T: Send + 'static>(self, guard: T) -> Self {
@@ -159,9 +170,7 @@ impl HttpBody for ResponseBody {
             }
             Self::Full { succeeds, .. } if *succeeds => {
                 *succeeds = false;
-                let mut trailers = HeaderMap::with_capacity(1);
-                trailers.insert(GRPC_STATUS, STATUS_OK);
-                Poll::Ready(Some(Ok(Frame::trailers(trailers))))
+                Poll::Ready(Some(Ok(success_trailers())))
             }
             Self::Full { .. } => Poll::Ready(None),
             Self::Streaming(body) => Pin::new(body).poll_frame(context),
@@ -183,6 +192,12 @@ impl HttpBody for ResponseBody {
             Self::Streaming(body) => body.size_hint(),
         }
     }
+}
+
+fn success_trailers() -> Frame<Bytes> {
+    let mut trailers = HeaderMap::with_capacity(1);
+    trailers.insert(GRPC_STATUS, STATUS_OK);
+    Frame::trailers(trailers)
 }
 
 /// Ties the lifetime of a guard to an inner value.

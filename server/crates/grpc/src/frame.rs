@@ -35,7 +35,11 @@ pub fn put_prefix(flag: u8, length: usize, buffer: &mut BytesMut) {
 
 /// Encodes and frames a message.
 pub fn encode(message: &impl Message) -> Bytes {
-    let length = message.encoded_len();
+    encode_with_length(message, message.encoded_len())
+}
+
+/// Like [`encode`], for a caller that already has the message's encoded length.
+pub fn encode_with_length(message: &impl Message, length: usize) -> Bytes {
     let mut bytes = BytesMut::with_capacity(PREFIX_BYTES + length);
     put_prefix(PLAIN, length, &mut bytes);
     message.encode_raw(&mut bytes);

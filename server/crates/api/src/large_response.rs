@@ -1,0 +1,82 @@
+//! Encodes large lists piece by piece, as the client reads them.
+//!
+//! Encoding one at once would double its memory, and block the other clients of its thread during the copy.
+
+use std::any::Any;
+use std::iter;
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use http::Response;
+use metastore_grpc::frame::{self, PLAIN, PREFIX_BYTES};
+use metastore_grpc::{ResponseBody, call};
+use metastore_proto::etcdserverpb::RangeResponse;
+use prost::{Message, encoding};
+
+/// Smaller responses are encoded at once.
+const LARGE_BYTES: usize = 256 << 10;
+const PIECE_BYTES: usize = 64 << 10;
+/// The field number of `RangeResponse.kvs`.
+const KVS_TAG: u32 = 2;
+
+/// The response to a successful call, whose message has this `length`. Holds `guard` until the client has read it.
+pub(crate) fn success(
+    mut message: impl Message + 'static,
+    length: usize,
+    guard: Option<impl Send + Sync + 'static>,
+) -> Response<ResponseBody> {
+    let guard = guard.map(Arc::new);
+    if length >= LARGE_BYTES
+        && let Some(list) = (&mut message as &mut dyn Any).downcast_mut::<RangeResponse>()
+    {
+        return call::with_body(ResponseBody::of_pieces(
+            pieces(std::mem::take(list), length),
+            guard,
+        ));
+    }
+    let response = call::success(frame::encode_with_length(&message, length));
+    match guard {
+        None => response,
+        guard => response.map(|body| body.holding(guard)),
+    }
+}
+
+fn pieces(list: RangeResponse, length: usize) -> impl Iterator<Item = Bytes> {
+    let RangeResponse { header, kvs, more, count } = list;
+    let mut head = BytesMut::with_capacity(PREFIX_BYTES);
+    frame::put_prefix(PLAIN, length, &mut head);
+    RangeResponse { header, ..RangeResponse::default() }.encode_raw(&mut head);
+    let mut pairs = kvs.into_iter().peekable();
+    let middle = iter::from_fn(move || {
+        let bytes = |pair: &_| encoding::message::encoded_len(KVS_TAG, pair);
+        let mut piece = Vec::with_capacity(PIECE_BYTES.max(bytes(pairs.peek()?)));
+        while let Some(pair) = pairs.next_if(|pair| piece.len() + bytes(pair) <= piece.capacity()) {
+            encoding::message::encode(KVS_TAG, &pair, &mut piece);
+        }
+        Some(piece.into())
+    });
+    let tail = RangeResponse { more, count, ..RangeResponse::default() }.encode_to_vec();
+    iter::once(head.freeze()).chain(middle).chain([tail.into()])
+}
+
+#[cfg(test)]
+mod tests {
+    use metastore_proto::EncodedKeyValue;
+    use metastore_proto::etcdserverpb::ResponseHeader;
+
+    use super::*;
+
+    #[test]
+    fn the_pieces_are_small_and_add_up_to_the_plain_encoding() {
+        let sizes = iter::repeat_n(1000, 500).chain([PIECE_BYTES, 0, 1]);
+        let list = RangeResponse {
+            header: Some(ResponseHeader { revision: 7, ..ResponseHeader::default() }),
+            kvs: sizes.map(|bytes| EncodedKeyValue(vec![1; bytes].into())).collect(),
+            more: true,
+            count: 900,
+        };
+        let pieces: Vec<Bytes> = pieces(list.clone(), list.encoded_len()).collect();
+        assert!(pieces.iter().all(|piece| piece.len() < PIECE_BYTES + 10));
+        assert!(pieces.concat() == frame::encode(&list));
+    }
+}
