@@ -175,7 +175,8 @@ pub fn requirements(group: Group, row: &str) -> Vec<Requirement> {
         "huge-join-growth" => vec![at_most(Absolute, 1.5)],
         "huge-snapshot-memory" => vec![at_most(Absolute, 64.0)],
         "restart" | "restart-after-kill" => vec![at_most(Number, 0.25)],
-        "compaction-growth" | "defragment-growth" => vec![at_most(Absolute, 1.5)],
+        "compaction-growth" => vec![at_most(Absolute, 1.5)],
+        "defragment-seconds" => vec![at_most(Absolute, 10.0)],
         _ => Vec::new(),
     }
 }

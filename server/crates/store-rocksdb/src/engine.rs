@@ -23,9 +23,8 @@ use rocksdb::{
 use crate::error::{io_failed, operation_failed};
 use crate::old_files::OldFiles;
 use crate::open::{self, sync_directory};
-use crate::options::{LATEST, REVISIONS, RocksDbOptions, family_names, write_options};
+use crate::options::{LAST_LEVEL, LATEST, REVISIONS, RocksDbOptions, family_names, write_options};
 use crate::reclaim::{Reclaimer, SlowRange, skipped_entries};
-use crate::throttle::ThrottleState;
 
 /// The number of rows that a scan visits per iterator.
 ///
@@ -66,8 +65,6 @@ pub struct RocksDbEngine {
     /// Bytes written since the last explicit flush. Memtables allocate whole arena blocks, so their size overstates a
     /// small store.
     written_bytes: AtomicU64,
-    /// Counts all writes, for throttling defragmentation.
-    throttle: Arc<ThrottleState>,
     on_corruption: Box<dyn Fn(&EngineError) + Send + Sync>,
 }
 
@@ -126,7 +123,6 @@ impl RocksDbEngine {
             write_options: write_options(),
             inline_bytes: options.inline_bytes,
             written_bytes: AtomicU64::new(0),
-            throttle: translated.throttle,
             on_corruption: Box::new(|_| {}),
         };
         if open::needs_migration(&engine.db, directory)? {
@@ -380,6 +376,13 @@ impl RocksDbEngine {
         if tombstones > 0 || is_never_overwritten {
             return Ok(tombstones > 0);
         }
+        // The last level has one version of each row, so only rows above it can have overwritten others.
+        let files = self.db.live_files().map_err(self.failed("listing files"))?;
+        let upper =
+            files.iter().filter(|file| file.column_family_name == name && file.level < LAST_LEVEL);
+        if upper.map(|file| file.num_entries).sum::<u64>() <= entries / 20 {
+            return Ok(false);
+        }
         let mut rows = 0;
         self.scan(ScanMode::Latest, name, Vec::new(), None, Direction::Forward, &mut |_, _| {
             rows += 1;
@@ -560,7 +563,6 @@ impl Engine for RocksDbEngine {
         self.reclaimer.admit_write(bytes)?;
         self.db.write_opt(batch, &self.write_options).map_err(self.failed("writing"))?;
         self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
-        self.throttle.add(bytes);
         for range in deleted.into_iter().chain(detached) {
             self.reclaimer.record_removals(range);
         }
@@ -601,7 +603,6 @@ impl Engine for RocksDbEngine {
     }
 
     fn compact_files(&self) -> Result<(), EngineError> {
-        let _guard = self.throttle.start_defragmentation(self.size()?.physical_bytes);
         let errors_before = self.background_errors();
         self.flush()?;
         let mut options = CompactOptions::default();

@@ -18,7 +18,6 @@ mod old_files;
 mod open;
 mod options;
 mod reclaim;
-mod throttle;
 
 pub use engine::{MemoryUse, RocksDbEngine};
 pub use old_files::remove_directory_slowly;

@@ -1,14 +1,10 @@
 //! The engine's options, and the RocksDB tuning derived from them.
 
-use std::sync::Arc;
-
 use metastore_store::engine::Table;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamilyDescriptor, CompactionPri,
     DBCompressionType, DataBlockIndexType, Options, WriteBufferManager, WriteOptions,
 };
-
-use crate::throttle::{ThrottleState, ThrottlingFilterFactory};
 
 /// The column family of the latest rows, keyed by user key.
 pub(crate) const LATEST: &str = "latest";
@@ -38,7 +34,7 @@ const FILTER_BITS_PER_KEY: f64 = 10.0;
 /// The share of a `latest` memtable for its Bloom filter: about 10 bits per row with a small value.
 const MEMTABLE_FILTER_RATIO: f64 = 0.01;
 /// The bottommost level, with the default number of levels.
-const LAST_LEVEL: i32 = 6;
+pub(crate) const LAST_LEVEL: i32 = 6;
 /// Small, because a point read decompresses and caches a whole block for one row. A list does that in `revisions` for
 /// every large value.
 const BLOCK_BYTES: usize = 4 * KIBIBYTE;
@@ -106,8 +102,6 @@ impl Default for RocksDbOptions {
 pub(crate) struct RocksDbSettings {
     pub(crate) database: Options,
     pub(crate) cache: Cache,
-    /// Counts foreground writes, for throttling defragmentation.
-    pub(crate) throttle: Arc<ThrottleState>,
     /// Roughly how many bytes a few flushes add to the SST files.
     pub(crate) slack_bytes: u64,
     memtable_bytes: usize,
@@ -157,7 +151,6 @@ impl RocksDbOptions {
         RocksDbSettings {
             database,
             cache,
-            throttle: Arc::default(),
             slack_bytes: memtables_bytes as u64,
             memtable_bytes: memtables_bytes / MEMTABLES_AT_ONCE,
         }
@@ -196,7 +189,6 @@ impl RocksDbSettings {
         options.set_level_zero_file_num_compaction_trigger(8);
         options.set_target_file_size_base(32 * MEBIBYTE as u64);
         options.set_compaction_pri(CompactionPri::MinOverlappingRatio);
-        options.set_compaction_filter_factory(ThrottlingFilterFactory(Arc::clone(&self.throttle)));
         options
     }
 
@@ -208,8 +200,7 @@ impl RocksDbSettings {
         options.set_max_bytes_for_level_base(256 * MEBIBYTE as u64);
         options.set_target_file_size_base(64 * MEBIBYTE as u64);
         // Use the same compression on all levels: recompressing prevents trivial moves, and the extra rewrite costs
-        // more than zstd saves. The compaction filter prevents trivial moves only in manual compactions.
-        options.set_compaction_filter_factory(ThrottlingFilterFactory(Arc::clone(&self.throttle)));
+        // more than zstd saves.
         Ok(options)
     }
 
@@ -219,7 +210,6 @@ impl RocksDbSettings {
         // Each flush spans all keys, so each compaction rewrites the whole level below.
         options.set_level_zero_file_num_compaction_trigger(8);
         options.set_max_bytes_for_level_base(32 * MEBIBYTE as u64);
-        options.set_compaction_filter_factory(ThrottlingFilterFactory(Arc::clone(&self.throttle)));
         options
     }
 
