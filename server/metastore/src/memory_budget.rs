@@ -16,7 +16,7 @@ pub(crate) struct MemoryBudget {
     pub engine: usize,
     /// The apply thread's cache of key metadata.
     pub metadata_cache: usize,
-    /// The deletions of one batch, before they are spilled.
+    /// The deletions of one batch, before they are spilled. They count as a request in flight.
     pub deletions: usize,
     /// Recent events, for watchers that are a little behind.
     pub recent_events: usize,

@@ -22,6 +22,7 @@ mod extreme_numbers;
 mod failover;
 mod growth;
 pub(crate) mod grpc_proxy;
+mod large_deletions;
 mod leader_loss;
 mod leases;
 mod limits;

@@ -301,6 +301,28 @@ impl Applier {
         rows.iter().map(|(key, _)| Ok(lease_rows::attached_key(key)?)).collect()
     }
 
+    /// Restores the [omitted](RevisionEvents::omitted) events of the ranges that have watchers, at about 250 bytes
+    /// each. Call this before the commit. Afterwards, a compaction could remove them before a watcher has read them.
+    ///
+    /// # Errors
+    /// [`EngineError`] if the engine fails. The member must stop.
+    pub fn load_omitted_events(
+        &mut self,
+        is_watched: impl Fn(&KeyRange) -> bool,
+    ) -> Result<(), EngineError> {
+        for RevisionEvents { revision: main, events, omitted } in &mut self.events {
+            if omitted.take_if(|range| is_watched(range)).is_none() {
+                continue;
+            }
+            spill::scan(&*self.shared.engine, *main - 1, *main, |key, revision, previous| {
+                events.push(StoredEvent::deletion(&key, revision, previous)?);
+                Ok(())
+            })?;
+            events.sort_unstable_by_key(|event| event.revision);
+        }
+        Ok(())
+    }
+
     /// Writes everything since the last commit as one batch, then publishes it to readers.
     ///
     /// # Errors
@@ -345,10 +367,15 @@ impl Applier {
         let mut changes = BlockChanges::new();
         let mut is_valid = true;
         if self.overlay.has_spilled {
-            spill::scan(&*self.shared.engine, self.overlay.committed_revision, |key, _, _| {
-                is_valid &= counts.count_change(&mut changes, &key, false);
-                Ok(())
-            })?;
+            spill::scan(
+                &*self.shared.engine,
+                self.overlay.committed_revision,
+                i64::MAX,
+                |key, _, _| {
+                    is_valid &= counts.count_change(&mut changes, &key, false);
+                    Ok(())
+                },
+            )?;
         }
         for (key, changed) in &self.overlay.keys {
             let is_live = !changed.row.tombstone;
@@ -649,7 +676,6 @@ impl Applier {
     ) -> Result<(), EngineError> {
         let revision = write.next();
         let stored = Fields { key, ..Fields::default() }.encode();
-        let event_pair = Fields { key, mod_revision: revision.main, ..Fields::default() }.encode();
         let key = encoding::key(&stored)?;
         let row = LatestRow {
             revision,
@@ -660,15 +686,8 @@ impl Applier {
             tombstone: true,
             key_value: None,
         };
-        let event = StoredEvent {
-            key: key.clone(),
-            revision,
-            tombstone: true,
-            created: false,
-            key_value: event_pair,
-            previous: self.visible_previous(live.revision, revision.main)?,
-            previous_key_value: None,
-        };
+        let previous = self.visible_previous(live.revision, revision.main)?;
+        let event = StoredEvent::deletion(&key, revision, previous)?;
         self.record(write, key, row, stored, event, previous_pair, Some(live))
     }
 

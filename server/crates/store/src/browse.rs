@@ -178,7 +178,7 @@ impl Reader {
         let table = Table::DeletedKeys;
         engine.scan_range(table, &lower, upper.as_deref(), Direction::Backward, &mut visit)?;
         let deletion = last.transpose().map_err(EngineError::from)?.map(|change| change.main);
-        Ok(deletion.filter(|revision| *revision > self.compact_revision()))
+        Ok(deletion.filter(|at| (self.compact_revision() + 1..=self.revision()).contains(at)))
     }
 
     /// The first child prefix in a range. Skips keys that have no further slash.

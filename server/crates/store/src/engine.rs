@@ -313,7 +313,7 @@ pub trait Engine: Send + Sync + 'static {
         key: &[u8],
     ) -> Result<Option<Bytes>, EngineError>;
 
-    /// Reclaims the space of deleted rows, online and throttled so as not to disturb reads and writes. Blocks until
+    /// Reclaims the space of deleted rows, while reads and writes continue. Blocks until
     /// done. A no-op for engines that delete rows immediately.
     fn compact_files(&self) -> Result<(), EngineError>;
 

@@ -232,7 +232,7 @@ pub(crate) fn count_keys(engine: &SharedEngine, revision: i64) -> Result<KeyCoun
         },
     )?;
     counts.set(fence, in_block);
-    spill::scan(&**engine, revision, |key, _, _| {
+    spill::scan(&**engine, revision, i64::MAX, |key, _, _| {
         let (fence, count) = counts.block_of(&key);
         counts.set(fence.clone(), count + 1);
         Ok(())

@@ -7,7 +7,9 @@ use metastore_proto::etcdserverpb::{
     CompactionResponse, DeleteRangeResponse, LeaseCheckpointResponse, LeaseGrantResponse,
     LeaseRevokeResponse, PutResponse, TxnResponse,
 };
-use metastore_revision_model::{KeyRange, Revision};
+use metastore_revision_model::{KeyRange, RecordError, Revision};
+
+use crate::encoding::{self, Fields};
 
 /// The result of a command. Errors are deterministic, too: every member computes the same one, and nothing changes.
 pub type CommandResult = Result<CommandResponse, EtcdError>;
@@ -71,6 +73,26 @@ pub struct StoredEvent {
     /// The pair at `previous`, if it was already loaded or was requested through [`crate::Reader::want_previous`] or
     /// [`crate::Reader::events`].
     pub previous_key_value: Option<EncodedKeyValue>,
+}
+
+impl StoredEvent {
+    pub(crate) fn deletion(
+        key: &[u8],
+        revision: Revision,
+        previous: Revision,
+    ) -> Result<Self, RecordError> {
+        let key_value = Fields { key, mod_revision: revision.main, ..Fields::default() }.encode();
+        let key = encoding::key(&key_value)?;
+        Ok(Self {
+            key,
+            revision,
+            tombstone: true,
+            created: false,
+            key_value,
+            previous,
+            previous_key_value: None,
+        })
+    }
 }
 
 /// One change of a lease.

@@ -67,14 +67,15 @@ pub(crate) fn find(
     Ok(found.transpose()?)
 }
 
-/// Visits the key, the revision and the deleted version's revision of each spilled deletion.
+/// Visits the key, the revision and the deleted version's revision of each spilled deletion in `(after, up_to]`.
 pub(crate) fn scan(
     engine: &dyn Engine,
-    committed: i64,
+    after: i64,
+    up_to: i64,
     mut visit: impl FnMut(Bytes, Revision, Revision) -> Result<(), EngineError>,
 ) -> Result<(), EngineError> {
     let mut visit = |revision, tombstone: bool, record: RevisionRecord| {
-        if !tombstone || record.previous.main > committed {
+        if !tombstone || record.previous.main > after {
             return Err(EngineError::Corrupt(format!(
                 "revision {revision} is neither committed nor a spilled deletion"
             )));
@@ -82,7 +83,7 @@ pub(crate) fn scan(
         visit(encoding::key(&record.key_value)?, revision, record.previous)
     };
     let mut result = Ok(());
-    let (from, to) = (Revision::new(committed + 1, 0), Revision::new(i64::MAX, i64::MAX));
+    let (from, to) = (Revision::new(after + 1, 0), Revision::new(up_to, i64::MAX));
     engine.scan_revisions(from, to, &mut |revision, tombstone, record| {
         result = visit(revision, tombstone, record);
         if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
@@ -97,15 +98,16 @@ pub(crate) fn roll_back(engine: &dyn Engine, committed: i64) -> Result<(), Engin
     }
     let mut batch = WriteBatch::default();
     let mut bytes = 0;
-    scan(engine, committed, |key, deletion, revision| {
+    scan(engine, committed, i64::MAX, |key, deletion, revision| {
         let Some((false, RevisionRecord { previous, key_value })) =
             engine.get_revision(revision)?
         else {
             return Err(ScanError::Gone(revision).into_engine_error());
         };
-        bytes += deletion_bytes(&key) + key_value.0.len();
+        bytes += deletion_bytes(&key);
         let Fields { create_revision, version, lease, .. } = encoding::fields(&key_value)?;
-        let (tombstone, key_value) = (false, Some(key_value));
+        // Do not inline the pair: the disk may be nearly full, and the replay deletes the key again.
+        let (tombstone, key_value) = (false, None);
         let row =
             LatestRow { revision, create_revision, version, lease, previous, tombstone, key_value };
         batch.rows.push((Table::DeletedKeys, history_index::row_key(&key, deletion), None));

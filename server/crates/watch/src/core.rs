@@ -9,7 +9,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::WatchCreateRequest;
-use metastore_revision_model::KeyRange;
 use metastore_store::EngineError;
 use slotmap::SlotMap;
 
@@ -421,10 +420,9 @@ impl Core {
         let taken = self.inbox.take(self.processed, bytes_max, RESPONSE_REVISIONS_MAX);
         let worked = !taken.revisions.is_empty() || taken.resume_at.is_some();
         let first = self.processed + 1;
+        // Events are omitted only if they have no watcher, but one may have been created since.
         for omitted in taken.revisions.iter().filter_map(|revision| revision.omitted.as_ref()) {
-            self.unsync_where(|range| {
-                range.contains(&omitted.start) || omitted.contains(&range.start)
-            });
+            self.unsync_where(|selector| selector.overlaps(omitted));
         }
         for revision in taken.revisions {
             self.collect(&revision)?;
@@ -521,13 +519,13 @@ impl Core {
         self.ring.restart(resume_at + 1);
     }
 
-    /// Makes the synced watchers of the matching ranges catch up from the history.
-    fn unsync_where(&mut self, matches: impl Fn(&KeyRange) -> bool) {
+    /// Makes the matching synced watchers catch up from the history.
+    fn unsync_where(&mut self, matches: impl Fn(&Selector) -> bool) {
         let behind: Vec<WatcherKey> = self
             .watchers
             .iter()
             .filter(|(_, watcher)| matches!(watcher.state, WatcherState::Synced { .. }))
-            .filter(|(_, watcher)| matches(&self.groups[watcher.group].selector.range))
+            .filter(|(_, watcher)| matches(&self.groups[watcher.group].selector))
             .map(|(key, _)| key)
             .collect();
         for key in behind {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use metastore_revision_model::KeyRange;
 use metastore_store::EngineError;
 use parking_lot::{Condvar, Mutex};
 
@@ -77,6 +78,11 @@ impl Hub {
     /// watchers.
     pub fn publish(&self, committed: Vec<RevisionEvents>, revision: i64) {
         self.shared.inbox.publish(committed, revision);
+    }
+
+    /// Whether any watcher covers a key in this range. Visits all watchers.
+    pub fn is_watched(&self, range: &KeyRange) -> bool {
+        self.shared.core.lock().groups.iter().any(|(_, group)| group.selector.overlaps(range))
     }
 
     /// Delivers live changes until [`close`](Self::close). Blocks, so run it on one dedicated thread.

@@ -8,7 +8,7 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use super::within;
 
 /// Opens a watch on `/pods/`, like kube-apiserver.
-async fn watch(
+pub(super) async fn watch(
     client: &Client,
 ) -> (mpsc::UnboundedSender<pb::WatchRequest>, tonic::Streaming<pb::WatchResponse>) {
     let (requests, receiver) = mpsc::unbounded_channel();

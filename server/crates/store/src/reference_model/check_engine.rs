@@ -299,6 +299,8 @@ impl Run {
             // Readers see nothing yet.
             assert_eq!(self.reader.revision(), before);
         }
+        let is_watched = !self.wants_previous && self.random.one_in(2);
+        self.applier.load_omitted_events(|_| is_watched).expect("the engine works");
         let changes = self.applier.write().expect("the engine works");
         // Readers run concurrently with the apply thread, and must not see the batch until it is published.
         let after = std::mem::replace(&mut self.model, published);

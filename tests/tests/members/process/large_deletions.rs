@@ -1,0 +1,64 @@
+//! Deletions that exceed their share of the memory budget, and are spilled to the store before they commit.
+
+use metastore_proto::etcdserverpb as pb;
+use metastore_tests::client::revision;
+use metastore_tests::{Binary, Client, Cluster};
+
+use super::watch_progress::watch;
+use super::within;
+
+const KEYS: usize = 1000;
+
+async fn put_long_keys(client: &Client, prefix: &str) {
+    for first in (0..KEYS).step_by(100) {
+        let put = |number| {
+            let put = pb::PutRequest {
+                key: format!("{prefix}{number:02000}").into(),
+                ..Default::default()
+            };
+            pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }
+        };
+        let success = (first..first + 100).map(put).collect();
+        client.kv.clone().txn(pb::TxnRequest { success, ..Default::default() }).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_large_deletion_reaches_its_watcher_despite_a_compaction_and_survives_a_crash() {
+    within(async {
+        let mut cluster =
+            Cluster::start_with(Binary::MetaStore, 3, &["--memory-budget-bytes=67108864"]).await;
+        let client = cluster.clients().remove(cluster.leader().await);
+        put_long_keys(&client, "/pods/").await;
+        let (_requests, mut watch) = watch(&client).await;
+        let delete = pb::DeleteRangeRequest {
+            key: "/pods/".into(),
+            range_end: "/pods0".into(),
+            prev_kv: false,
+        };
+        let deleted = client.kv.clone().delete_range(delete.clone()).await.unwrap().into_inner();
+        assert_eq!(deleted.deleted, KEYS as i64);
+        let compaction = pb::CompactionRequest {
+            revision: client.put("other", "").await.unwrap(),
+            physical: true,
+        };
+        client.kv.clone().compact(compaction).await.unwrap();
+        assert_eq!(watch.message().await.unwrap().unwrap().events.len(), KEYS);
+
+        put_long_keys(&client, "/pods/").await;
+        let deleted = client.kv.clone().delete_range(delete.clone()).await.unwrap().into_inner();
+        cluster.members.iter_mut().for_each(|member| member.kill());
+        cluster.restart_all().await;
+        let list =
+            pb::RangeRequest { key: delete.key, range_end: delete.range_end, ..Default::default() };
+        for client in cluster.clients() {
+            for (revision, keys) in [(0, 0), (revision(deleted.header) - 1, KEYS)] {
+                let request = pb::RangeRequest { revision, ..list.clone() };
+                let response = client.kv.clone().range(request).await.unwrap().into_inner();
+                assert_eq!((response.kvs.len(), response.count), (keys, keys as i64));
+            }
+        }
+        cluster.assert_equal_hashes().await;
+    })
+    .await;
+}
