@@ -84,6 +84,10 @@ conformance: ## run the etcd and kube-apiserver test suites against the release 
 bench: ## benchmark MetaStore against etcd; takes about an hour
 	@tests/bench/run.sh $(ARGUMENTS)
 
+.PHONY: bench-clientv3
+bench-clientv3: ## compare with etcd through its Go client; ARGUMENTS="--nodes 20000" runs the load of a large Kubernetes cluster
+	@tests/bench/clientv3.sh $(ARGUMENTS)
+
 .PHONY: bench-degraded
 bench-degraded: ## compare etcd and MetaStore with high latency, slow links and slow disks; takes five minutes
 	@tests/bench-degraded.sh

@@ -1,0 +1,224 @@
+package main
+
+import (
+	"context"
+	"crypto/tls"
+	"fmt"
+	"log"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/backoff"
+)
+
+// failed is set once a run has failed.
+var failed bool
+
+type member struct {
+	name, clientURL, peerURL string
+	process                  *os.Process
+	// stopping is closed before a deliberate stop, and exited when the process is gone.
+	stopping, exited chan struct{}
+}
+
+type cluster struct {
+	*clientv3.Client
+	server server
+	// ctx ends with the run's first failure.
+	ctx    context.Context
+	fail   context.CancelCauseFunc
+	dir    string
+	flags  []string
+	report func(row, float64)
+	// mutex guards the members' processes, which are sampled while they restart.
+	mutex   sync.Mutex
+	members []*member
+}
+
+func check(err error) {
+	if err != nil {
+		panic(err)
+	}
+}
+
+func must[T any](value T, err error) T {
+	check(err)
+	return value
+}
+
+// try turns a panic of action into the failure of the run.
+func (c *cluster) try(action func()) {
+	defer func() {
+		if cause := recover(); cause != nil {
+			c.fail(fmt.Errorf("%v", cause))
+		}
+	}()
+	action()
+}
+
+// withCluster calls run with a new cluster. After a failure, it keeps the members' logs.
+func withCluster(s server, name string, flags []string, run func(*cluster)) (succeeded bool) {
+	ctx, cancel := context.WithTimeout(context.Background(), *duration+time.Hour)
+	defer cancel()
+	c := &cluster{server: s, dir: must(os.MkdirTemp(*dataRoot, "clientv3-bench-")), flags: flags}
+	c.ctx, c.fail = context.WithCancelCause(ctx)
+	defer c.fail(nil)
+	c.try(func() {
+		scheme := "http://"
+		if slices.Contains(flags, "--auto-tls") {
+			scheme = "https://"
+		}
+		addresses := freeAddresses(2 * *memberCount)
+		for i := range *memberCount {
+			c.members = append(c.members, &member{name: fmt.Sprint("m", i), clientURL: scheme + addresses[2*i], peerURL: "http://" + addresses[2*i+1]})
+		}
+		for _, m := range c.members {
+			c.start(m, "new")
+		}
+		c.Client = c.connect()
+		c.waitReady()
+		run(c)
+	})
+	for _, m := range c.members {
+		c.stop(m, syscall.SIGKILL)
+		check(os.RemoveAll(c.dataDir(m)))
+	}
+	if err := context.Cause(c.ctx); err != nil {
+		failed = true
+		log.Printf("%s failed on %s: %v; the logs are in %s", name, s.name, err, c.dir)
+		return false
+	}
+	check(os.RemoveAll(c.dir))
+	return true
+}
+
+// freeAddresses stays below the ephemeral ports, which a connection could take while a member restarts.
+func freeAddresses(count int) (addresses []string) {
+	for port := 10000 + os.Getpid()%500*20; len(addresses) < count; port++ {
+		if listener, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", port)); err == nil {
+			addresses = append(addresses, listener.Addr().String())
+			listener.Close()
+		} else if port > 30000 {
+			panic(err)
+		}
+	}
+	return addresses
+}
+
+func (c *cluster) dataDir(m *member) string { return filepath.Join(c.dir, m.name) }
+
+// start starts a member with the given --initial-cluster-state. If it exits by itself, the run fails.
+func (c *cluster) start(m *member, state string) {
+	var peers []string
+	for _, peer := range c.members {
+		peers = append(peers, peer.name+"="+peer.peerURL)
+	}
+	args := slices.Concat([]string{
+		c.server.binary, "--name", m.name, "--data-dir", c.dataDir(m), "--log-level=error", "--quota-backend-bytes=68719476736",
+		"--listen-client-urls", m.clientURL, "--advertise-client-urls", m.clientURL,
+		"--listen-peer-urls", m.peerURL, "--initial-advertise-peer-urls", m.peerURL,
+		"--initial-cluster", strings.Join(peers, ","), "--initial-cluster-state", state,
+	}, c.flags, strings.Fields(c.server.flags))
+	var cgroup string
+	if *memoryLimit > 0 {
+		// The server reads its limit at startup, so it must begin in the cgroup.
+		cgroup = limitMemory(filepath.Base(c.dir) + m.name)
+		args = append([]string{"sh", "-c", `echo $$ >"$0/cgroup.procs" && exec "$@"`, cgroup}, args...)
+	}
+	output := must(os.OpenFile(c.dataDir(m)+".log", os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644))
+	defer output.Close()
+	command := exec.Command(args[0], args[1:]...)
+	command.Stdout, command.Stderr = output, output
+	command.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	check(command.Start())
+	c.mutex.Lock()
+	defer c.mutex.Unlock()
+	m.process, m.stopping, m.exited = command.Process, make(chan struct{}), make(chan struct{})
+	go func() {
+		defer close(m.exited)
+		defer os.Remove(cgroup)
+		err := command.Wait()
+		select {
+		case <-m.stopping:
+		default:
+			log.Printf("member %s exited: %v", m.name, err)
+			c.fail(fmt.Errorf("member %s exited", m.name))
+		}
+	}()
+}
+
+func limitMemory(name string) (cgroup string) {
+	parent, file := "/sys/fs/cgroup/memory", "memory.limit_in_bytes"
+	if _, err := os.Stat(parent); err != nil {
+		parent, file = "/sys/fs/cgroup", "memory.max"
+	}
+	cgroup = filepath.Join(parent, name)
+	check(os.MkdirAll(cgroup, 0o755))
+	check(os.WriteFile(filepath.Join(cgroup, file), fmt.Append(nil, *memoryLimit<<20), 0o644))
+	return cgroup
+}
+
+func (c *cluster) stop(m *member, signal syscall.Signal) {
+	c.mutex.Lock()
+	process := m.process
+	m.process = nil
+	c.mutex.Unlock()
+	if process != nil {
+		close(m.stopping)
+		process.Signal(signal)
+		defer time.AfterFunc(time.Minute, func() { process.Kill() }).Stop()
+		<-m.exited
+	}
+}
+
+func (c *cluster) restart() {
+	for _, m := range c.members {
+		c.stop(m, syscall.SIGTERM)
+		c.start(m, "existing")
+	}
+	c.waitReady()
+}
+
+// connect returns a client with its own connection to each member, until the run ends.
+func (c *cluster) connect() *clientv3.Client {
+	reconnect := grpc.ConnectParams{Backoff: backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, MaxDelay: time.Second}, MinConnectTimeout: 20 * time.Second}
+	config := clientv3.Config{Logger: zap.NewNop(), DialOptions: []grpc.DialOption{grpc.WithConnectParams(reconnect)}}
+	for _, m := range c.members {
+		config.Endpoints = append(config.Endpoints, m.clientURL)
+		if strings.HasPrefix(m.clientURL, "https") {
+			config.TLS = &tls.Config{InsecureSkipVerify: true}
+		}
+	}
+	client := must(clientv3.New(config))
+	context.AfterFunc(c.ctx, func() { client.Close() })
+	return client
+}
+
+func (c *cluster) waitReady() {
+	for _, m := range c.members {
+		retry(c, func(ctx context.Context) (any, error) { return c.Status(ctx, m.clientURL) })
+	}
+	retry(c, func(ctx context.Context) (any, error) { return c.Get(ctx, "ready") })
+}
+
+// retry repeats a request until it succeeds, for at most five minutes.
+func retry[T any](c *cluster, request func(context.Context) (T, error)) T {
+	for deadline := time.Now().Add(5 * time.Minute); ; time.Sleep(50 * time.Millisecond) {
+		ctx, cancel := context.WithTimeout(c.ctx, 2*time.Second)
+		response, err := request(ctx)
+		cancel()
+		if err == nil || c.ctx.Err() != nil || time.Now().After(deadline) {
+			return must(response, err)
+		}
+	}
+}

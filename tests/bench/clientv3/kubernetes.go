@@ -1,0 +1,340 @@
+package main
+
+import (
+	"context"
+	"encoding/binary"
+	"fmt"
+	"log"
+	"math"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+)
+
+const (
+	leases, leaseBytes = "/registry/leases/kube-node-lease/", 500
+	minions, nodeBytes = "/registry/minions/", 5000
+	podKeys, podBytes  = "/registry/pods/", 15_000
+
+	renewInterval = 10 * time.Second
+	// Each node gets a new Pod this often: 500 Pods per second with 100,000 nodes.
+	podInterval = 200 * time.Second
+	podUpdates  = 4
+	// Each node causes a consistent get this often.
+	getInterval = 1000 * time.Second
+	// Each API server watches each resource. The first two ask for prev_kv, as before Kubernetes 1.38.
+	apiServers, apiServersWithPrevKV = 5, 2
+
+	// A run has this many compaction intervals, and each has this many samples.
+	intervals, samplesPerInterval = 6, 30
+
+	latencyLimit, lagLimit = 100 * time.Millisecond, time.Second
+	// Memory and disk have levelled off if the last interval's peak exceeds that of the first four by at most this factor.
+	growthLimit = 1.2
+	// The run is aborted once the requests are this far behind their schedule.
+	backlogLimit = time.Minute
+)
+
+// largeCluster is the load of a Kubernetes cluster. It is open-loop: latency counts from a request's scheduled time.
+type largeCluster struct {
+	*cluster
+	clients []*clientv3.Client
+	begin   time.Time
+	// writes counts the revisions after the initial load, and events what all watches have received.
+	writes, events atomic.Int64
+	latency, lag   histogram
+}
+
+// histogram counts durations, for the whole run and for the current sample, in buckets that are 2% apart.
+type histogram struct{ run, sample buckets }
+type buckets [1100]atomic.Int64
+
+func (h *histogram) add(d time.Duration) {
+	bucket := min(int(math.Ceil(50*math.Log(float64(max(d.Microseconds(), 1))))), len(h.run)-1)
+	h.run[bucket].Add(1)
+	h.sample[bucket].Add(1)
+}
+
+// drain empties the buckets, and returns their p99 and maximum in milliseconds.
+func (b *buckets) drain() (p99, maximum float64) {
+	var cumulative [len(b)]int64
+	total := int64(0)
+	for i := range b {
+		total += b[i].Swap(0)
+		cumulative[i] = total
+	}
+	if total == 0 {
+		return math.NaN(), math.NaN()
+	}
+	at := func(rank int64) float64 {
+		bucket, _ := slices.BinarySearch(cumulative[:], rank)
+		return math.Exp(float64(bucket)/50) / 1000
+	}
+	return at(total - total/100), at(total)
+}
+
+func compareLargeCluster(servers []server) {
+	fmt.Println("| Server | Members | Nodes | p99, max ms | Watch lag p99, max ms | Cores | Memory MiB | Disk MiB | Result |\n|---|--:|--:|--:|--:|--:|--:|--:|---|")
+	for _, s := range servers {
+		withCluster(s, "the large cluster", nil, func(c *cluster) {
+			(&largeCluster{cluster: c, clients: c.connections(apiServers)}).run()
+		})
+	}
+}
+
+// object returns a value that begins with the time at which its write was due. It compresses to a third.
+func object(bytes int, due time.Time) string {
+	part := value((bytes - 8) / 3)
+	return string(binary.BigEndian.AppendUint64(nil, uint64(due.UnixNano()))) + part + part + part
+}
+
+// podKey scatters Pods over namespaces, so that their order is not that of their creation.
+func podKey(i int) string { return key(fmt.Sprintf("%sns-%d/pod-", podKeys, i*7919%1000), i) }
+
+// swap writes a key if it has the given mod revision, as kube-apiserver does, and returns its new one. Each key has
+// one writer, so a conflict means that an earlier attempt has succeeded.
+func (c *cluster) swap(client *clientv3.Client, revision int64, write clientv3.Op) int64 {
+	name, attempts := string(write.KeyBytes()), 0
+	response := retry(c, func(ctx context.Context) (*clientv3.TxnResponse, error) {
+		attempts++
+		return client.Txn(ctx).If(clientv3.Compare(clientv3.ModRevision(name), "=", revision)).Then(write).Else(clientv3.OpGet(name)).Commit()
+	})
+	if response.Succeeded {
+		return response.Header.Revision
+	}
+	if attempts == 1 {
+		panic("unexpected conflict on " + name)
+	}
+	if current := response.Responses[0].GetResponseRange().Kvs; len(current) > 0 {
+		return current[0].ModRevision
+	}
+	return 0
+}
+
+// slot holds an object's mod revision. Its lock orders the writes of a client that is behind its schedule.
+type slot struct {
+	sync.Mutex
+	key      string
+	revision int64
+}
+
+func (l *largeCluster) create(count, bytes int, key func(int) string) []slot {
+	slots := make([]slot, count)
+	l.parallel(count, 64, func(i int) {
+		slots[i].key = key(i)
+		slots[i].revision = l.swap(l.Client, 0, clientv3.OpPut(key(i), object(bytes, time.Now())))
+	})
+	return slots
+}
+
+func (l *largeCluster) write(i int, s *slot, due time.Time, write clientv3.Op) {
+	s.revision = l.swap(l.clients[i%apiServers], s.revision, write)
+	l.latency.add(time.Since(due))
+	l.writes.Add(1)
+}
+
+// schedule starts a request for each node once per interval, evenly spread, with a bounded number in flight.
+func (l *largeCluster) schedule(interval time.Duration, clients int, request func(i int, due time.Time)) {
+	gap := interval / time.Duration(*nodes)
+	l.parallel(int(*duration/gap), clients, func(i int) {
+		due := l.begin.Add(time.Duration(i) * gap)
+		if l.sleepUntil(due); time.Since(due) > backlogLimit {
+			panic(fmt.Sprintf("requests are %v behind their schedule after %v", backlogLimit, time.Since(l.begin).Round(time.Second)))
+		}
+		request(i, due)
+	})
+}
+
+func (l *largeCluster) sleepUntil(due time.Time) {
+	for time.Until(due) > 0 {
+		check(l.ctx.Err())
+		time.Sleep(min(time.Until(due), time.Second))
+	}
+}
+
+// at waits until a number of compaction intervals has passed.
+func (l *largeCluster) at(interval float64) {
+	l.sleepUntil(l.begin.Add(time.Duration(interval * float64(*duration) / intervals)))
+}
+
+func (l *largeCluster) run() {
+	l.create(*nodes, nodeBytes, func(i int) string { return key(minions, i) })
+	nodeLeases := l.create(*nodes, leaseBytes, func(i int) string { return key(leases, i) })
+	pods := l.create(max(1, int(float64(*nodes)**podsPerNode)), podBytes, podKey)
+	l.startWatches()
+	l.settle()
+	log.Printf("%s: loaded %d nodes and %d Pods", l.server.name, *nodes, len(pods))
+	l.begin = time.Now()
+	var memory, disk, cores []float64
+	tasks := []func(){
+		func() {
+			l.schedule(renewInterval, 2000, func(i int, due time.Time) {
+				lease := &nodeLeases[i%*nodes]
+				lease.Lock()
+				defer lease.Unlock()
+				l.write(i, lease, due, clientv3.OpPut(lease.key, object(leaseBytes, due)))
+			})
+		},
+		func() {
+			// A new Pod replaces the oldest one. Its writes are 100 ms apart.
+			l.schedule(podInterval, 1000, func(i int, due time.Time) {
+				pod := &pods[i%len(pods)]
+				pod.Lock()
+				defer pod.Unlock()
+				l.write(i, pod, due, clientv3.OpDelete(pod.key))
+				pod.key, pod.revision = podKey(len(pods)+i), 0
+				for range 1 + podUpdates {
+					due = due.Add(100 * time.Millisecond)
+					l.sleepUntil(due)
+					l.write(i, pod, due, clientv3.OpPut(pod.key, object(podBytes, due)))
+				}
+			})
+		},
+		func() {
+			// The requests of a consistent get from the watch cache.
+			l.schedule(getInterval, 100, func(i int, due time.Time) {
+				client := l.clients[i%apiServers]
+				retry(l.cluster, func(ctx context.Context) (any, error) { return client.Get(ctx, minions) })
+				l.latency.add(time.Since(due))
+				check(client.RequestProgress(l.ctx))
+			})
+		},
+		l.compactPeriodically,
+		l.disturb,
+		func() { memory, disk, cores = l.sample() },
+	}
+	l.parallel(len(tasks), len(tasks), func(i int) { tasks[i]() })
+	retry(l.cluster, func(context.Context) (any, error) {
+		if got, want := l.events.Load(), apiServers*l.writes.Load(); got != want {
+			return nil, fmt.Errorf("the watches received %d of %d events", got, want)
+		}
+		return nil, nil
+	})
+	l.judge(memory, disk, cores)
+}
+
+func (l *largeCluster) startWatches() {
+	revision := l.revision()
+	for i, client := range l.clients {
+		options := []clientv3.OpOption{prefix, clientv3.WithRev(revision + 1), clientv3.WithProgressNotify()}
+		if i < apiServersWithPrevKV {
+			options = append(options, clientv3.WithPrevKV())
+		}
+		for _, resource := range []string{leases, minions, podKeys} {
+			watch := l.watch(client, resource, options...)
+			go l.try(func() {
+				for response := range watch {
+					check(response.Err())
+					now := time.Now().UnixNano()
+					for _, event := range response.Events {
+						if event.Type == clientv3.EventTypePut {
+							l.lag.add(time.Duration(now - int64(binary.BigEndian.Uint64(event.Kv.Value))))
+						}
+					}
+					l.events.Add(int64(len(response.Events)))
+				}
+				panic("the watch of " + resource + " ended")
+			})
+		}
+	}
+}
+
+// compactPeriodically compacts to the revision of one interval ago, as kube-apiserver does.
+func (l *largeCluster) compactPeriodically() {
+	for interval := 1; interval < intervals; interval++ {
+		revision := l.revision()
+		l.at(float64(interval))
+		must(l.Compact(l.ctx, revision))
+	}
+}
+
+// disturb lists all Pods. Unless there is only one member, it also kills the leader and replaces a follower.
+func (l *largeCluster) disturb() {
+	l.at(1.3)
+	log.Printf("listed %d Pods", l.list(podKeys, 500, l.revision()))
+	if len(l.members) == 1 {
+		return
+	}
+	find := func(leader bool) (*member, uint64) {
+		for _, m := range l.members {
+			if status := must(l.Status(l.ctx, m.clientURL)); (status.Leader == status.Header.MemberId) == leader {
+				return m, status.Header.MemberId
+			}
+		}
+		panic("the cluster has no leader")
+	}
+	l.at(2.3)
+	leader, _ := find(true)
+	l.stop(leader, syscall.SIGKILL)
+	l.at(2.35)
+	l.start(leader, "existing")
+	l.at(3.3)
+	follower, id := find(false)
+	l.stop(follower, syscall.SIGTERM)
+	retry(l.cluster, func(context.Context) (any, error) { return l.MemberRemove(l.ctx, id) })
+	check(os.RemoveAll(l.dataDir(follower)))
+	// As behind a load balancer, clients reach the new member only when it is ready.
+	all := l.Endpoints()
+	setEndpoints := func(endpoints []string) {
+		for _, client := range append(l.clients, l.Client) {
+			client.SetEndpoints(endpoints...)
+		}
+	}
+	setEndpoints(slices.DeleteFunc(slices.Clone(all), func(url string) bool { return url == follower.clientURL }))
+	added := retry(l.cluster, func(context.Context) (*clientv3.MemberAddResponse, error) {
+		return l.MemberAddAsLearner(l.ctx, []string{follower.peerURL})
+	})
+	l.start(follower, "existing")
+	retry(l.cluster, func(context.Context) (any, error) { return l.MemberPromote(l.ctx, added.Member.ID) })
+	l.waitReady()
+	setEndpoints(all)
+	log.Print("replaced a member")
+}
+
+func (l *largeCluster) sample() (memory, disk, cores []float64) {
+	lines := "seconds,p99_ms,max_ms,lag_p99_ms,cores,memory_mib,disk_mib\n"
+	for i := range intervals * samplesPerInterval {
+		start, before := time.Now(), l.cpuTime()
+		peak := 0.0
+		l.meanwhile(100*time.Millisecond, func() { peak = max(peak, l.memoryBytes()) }, func() { l.at(float64(i+1) / samplesPerInterval) })
+		cores = append(cores, max(0, float64(l.cpuTime()-before)/float64(time.Since(start))))
+		memory, disk = append(memory, peak/mebibyte), append(disk, l.diskBytes()/mebibyte)
+		p99, slowest := l.latency.sample.drain()
+		lag, _ := l.lag.sample.drain()
+		lines += fmt.Sprintf("%.1f,%.1f,%.1f,%.1f,%.2f,%.0f,%.0f\n", time.Since(l.begin).Seconds(), p99, slowest, lag, cores[i], memory[i], disk[i])
+		if *samplesDir != "" {
+			check(os.WriteFile(filepath.Join(*samplesDir, l.server.name+".csv"), []byte(lines), 0o644))
+		}
+	}
+	return memory, disk, cores
+}
+
+func (l *largeCluster) judge(memory, disk, cores []float64) {
+	p99, slowest := l.latency.run.drain()
+	lag, lagMax := l.lag.run.drain()
+	levelsOff := func(samples []float64) bool {
+		return slices.Max(samples[(intervals-1)*samplesPerInterval:]) <= growthLimit*slices.Max(samples[:4*samplesPerInterval])
+	}
+	var missed []string
+	for name, holds := range map[string]bool{
+		"latency": p99 < milliseconds(latencyLimit), "watch lag": lag < milliseconds(lagLimit),
+		"memory grows": levelsOff(memory), "disk grows": levelsOff(disk),
+	} {
+		if !holds {
+			missed = append(missed, name)
+		}
+	}
+	result := "pass"
+	if slices.Sort(missed); len(missed) > 0 {
+		result, failed = "fail: "+strings.Join(missed, ", "), true
+	}
+	fmt.Printf("| %s | %d | %d | %s, %s | %s, %s | %s | %.0f | %.0f | %s |\n", l.server.name, len(l.members), *nodes,
+		figure(p99), figure(slowest), figure(lag), figure(lagMax), figure(quantile(cores, 0.5)), slices.Max(memory), slices.Max(disk), result)
+}

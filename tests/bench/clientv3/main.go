@@ -1,0 +1,94 @@
+// clientv3-bench compares MetaStore with etcd through etcd's Go client. tests/bench/clientv3.sh builds and runs it.
+package main
+
+import (
+	"flag"
+	"fmt"
+	"log"
+	"os"
+	"regexp"
+	"slices"
+	"time"
+)
+
+var (
+	etcdBinary      = flag.String("etcd", "", "etcd's binary; empty leaves etcd out")
+	metastoreBinary = flag.String("metastore", "", "MetaStore's binary; empty leaves MetaStore out")
+	metastoreFlags  = flag.String("metastore-flags", "", "more flags for MetaStore, separated by spaces")
+	dataRoot        = flag.String("data", os.TempDir(), "parent of the data directories, on the disk to measure")
+	memberCount     = flag.Int("members", 1, "members of each cluster")
+	memoryLimit     = flag.Int("memory-limit", 0, "cgroup memory limit of each member in MiB, which needs root; 0 is unlimited")
+
+	only   = flag.String("only", "", "regular expression for the workloads to run")
+	rounds = flag.Int("rounds", 3, "runs of each workload; the table shows the median")
+	scale  = flag.Float64("scale", 1, "factor for the size of each workload")
+
+	nodes       = flag.Int("nodes", 0, "run the load of a Kubernetes cluster with this many nodes instead of the workloads")
+	podsPerNode = flag.Float64("pods-per-node", 1, "with -nodes: stored Pods; the largest published clusters have 9")
+	duration    = flag.Duration("duration", 30*time.Minute, "with -nodes: length of the run, which has six compaction intervals")
+	samplesDir  = flag.String("samples", "", "with -nodes: directory for a CSV file of samples for each server")
+)
+
+// server is one of the two implementations.
+type server struct {
+	name, binary, flags string
+	// storeDir is the part of the data directory that is not the Raft log.
+	storeDir string
+}
+
+func main() {
+	log.SetFlags(log.Ltime)
+	flag.Parse()
+	servers := slices.DeleteFunc([]server{
+		{"etcd", *etcdBinary, "", "member/snap"},
+		{"MetaStore", *metastoreBinary, *metastoreFlags, "member/store"},
+	}, func(s server) bool { return s.binary == "" })
+	selected, err := regexp.Compile(*only)
+	switch {
+	case err != nil:
+		log.Fatalf("-only: %v", err)
+	case len(servers) == 0 || flag.NArg() > 0 || *rounds < 1 || *memberCount < 1 || *scale <= 0:
+		flag.Usage()
+		os.Exit(2)
+	case *nodes > 0:
+		compareLargeCluster(servers)
+	default:
+		compareWorkloads(servers, selected)
+	}
+	if failed {
+		os.Exit(1)
+	}
+}
+
+// compareWorkloads prints a Markdown table. The servers alternate, because a machine's speed drifts.
+func compareWorkloads(servers []server, selected *regexp.Regexp) {
+	chosen := slices.DeleteFunc(workloads, func(w workload) bool { return !selected.MatchString(w.name) })
+	if len(chosen) == 0 {
+		log.Fatal("-only matches no workload")
+	}
+	fmt.Println("| Workload | Measure | Unit | etcd | MetaStore | Ratio |\n|---|---|---|--:|--:|--:|")
+	for _, w := range chosen {
+		var rows []row
+		values := map[row]map[string][]float64{}
+		for range *rounds {
+			for _, s := range servers {
+				succeeded := withCluster(s, w.name, w.flags, func(c *cluster) {
+					c.report = func(r row, value float64) {
+						if values[r] == nil {
+							rows, values[r] = append(rows, r), map[string][]float64{}
+						}
+						values[r][s.name] = append(values[r][s.name], value)
+					}
+					c.peak("peak memory", c.memoryBytes, func() { w.run(c, max(1, int(float64(w.size)**scale))) })
+				})
+				if !succeeded {
+					fmt.Printf("| %s | **a run failed on %s** | | | | |\n", w.name, s.name)
+				}
+			}
+		}
+		for _, r := range rows {
+			etcd, metastore := quantile(values[r]["etcd"], 0.5), quantile(values[r]["MetaStore"], 0.5)
+			fmt.Printf("| %s | %s | %s | %s | %s | %s |\n", w.name, r.measure, r.unit, figure(etcd), figure(metastore), figure(metastore/etcd))
+		}
+	}
+}

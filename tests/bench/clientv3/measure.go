@@ -1,0 +1,162 @@
+package main
+
+import (
+	"fmt"
+	"io/fs"
+	"math"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+const mebibyte = 1 << 20
+
+// row identifies a figure of a workload. Lower is always better.
+type row struct{ measure, unit string }
+
+func (c *cluster) pids() (pids []int) {
+	c.mutex.Lock()
+	defer c.mutex.Unlock()
+	for _, m := range c.members {
+		if m.process != nil {
+			pids = append(pids, m.process.Pid)
+		}
+	}
+	return pids
+}
+
+// cpuTime is the CPU time of all running members.
+func (c *cluster) cpuTime() (total time.Duration) {
+	for _, pid := range c.pids() {
+		var now unix.Timespec
+		// The id that clock_getcpuclockid(3) returns. /proc has only a resolution of 10 ms.
+		if unix.ClockGettime(int32(^pid<<3|2), &now) == nil {
+			total += time.Duration(now.Nano())
+		}
+	}
+	return total
+}
+
+// memoryBytes is the anonymous resident memory of the largest member. It leaves out etcd's mapped database file.
+func (c *cluster) memoryBytes() (largest float64) {
+	for _, pid := range c.pids() {
+		status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
+		_, rest, _ := strings.Cut(string(status), "RssAnon:")
+		var kibibytes float64
+		fmt.Sscan(rest, &kibibytes)
+		largest = max(largest, kibibytes*1024)
+	}
+	return largest
+}
+
+func (c *cluster) storeBytes() float64 { return c.fileBytes(c.server.storeDir) }
+func (c *cluster) diskBytes() float64  { return c.fileBytes("") }
+
+// fileBytes is the largest disk usage of a subdirectory among the members. Hard links count once.
+func (c *cluster) fileBytes(subdirectory string) (largest float64) {
+	for _, m := range c.members {
+		total, seen := 0.0, map[uint64]bool{}
+		filepath.WalkDir(filepath.Join(c.dataDir(m), subdirectory), func(path string, _ fs.DirEntry, _ error) error {
+			var file unix.Stat_t
+			if unix.Stat(path, &file) == nil && !seen[file.Ino] {
+				seen[file.Ino] = true
+				total += float64(file.Blocks * 512)
+			}
+			return nil
+		})
+		largest = max(largest, total)
+	}
+	if largest == 0 {
+		panic("no member has files in " + subdirectory)
+	}
+	return largest
+}
+
+// settle waits up to 30 s for the members' background work, and returns their CPU time at its end.
+func (c *cluster) settle() time.Duration {
+	for range 150 {
+		before := c.cpuTime()
+		time.Sleep(200 * time.Millisecond)
+		if c.cpuTime()-before < time.Duration(len(c.members))*4*time.Millisecond {
+			return before
+		}
+	}
+	return c.cpuTime()
+}
+
+// cpu reports the members' CPU time for each of count operations, including the background work that follows.
+func (c *cluster) cpu(measure string, count, clients int, operation func(i int)) {
+	c.settle()
+	before := c.cpuTime()
+	c.parallel(count, clients, operation)
+	c.report(row{measure, "CPU ms"}, milliseconds(c.settle()-before)/float64(count))
+}
+
+// wall reports how long an action takes.
+func (c *cluster) wall(measure string, action func()) {
+	start := time.Now()
+	action()
+	c.report(row{measure, "ms"}, milliseconds(time.Since(start)))
+}
+
+// peak reports the highest sample during an action.
+func (c *cluster) peak(measure string, sampleBytes func() float64, action func()) {
+	highest := 0.0
+	c.meanwhile(20*time.Millisecond, func() { highest = max(highest, sampleBytes()) }, action)
+	c.report(row{measure, "MiB"}, highest/mebibyte)
+}
+
+// meanwhile calls background at an interval during an action, and at least once.
+func (c *cluster) meanwhile(interval time.Duration, background, action func()) {
+	var done atomic.Bool
+	var group sync.WaitGroup
+	defer group.Wait()
+	defer done.Store(true)
+	group.Go(func() {
+		for c.try(background); !done.Load(); c.try(background) {
+			time.Sleep(interval)
+		}
+	})
+	action()
+}
+
+// parallel calls operation for 0 to count-1. Operation i runs on client i % clients.
+func (c *cluster) parallel(count, clients int, operation func(i int)) {
+	var group sync.WaitGroup
+	for client := range clients {
+		group.Go(func() {
+			for i := client; i < count && c.ctx.Err() == nil; i += clients {
+				c.try(func() { operation(i) })
+			}
+		})
+	}
+	group.Wait()
+	check(c.ctx.Err())
+}
+
+func milliseconds(d time.Duration) float64 { return d.Seconds() * 1000 }
+
+// quantile sorts the values. It returns NaN if there are none.
+func quantile(values []float64, q float64) float64 {
+	if len(values) == 0 {
+		return math.NaN()
+	}
+	slices.Sort(values)
+	return values[min(int(q*float64(len(values))), len(values)-1)]
+}
+
+func figure(value float64) string {
+	switch {
+	case math.IsNaN(value):
+		return "n/a"
+	case value >= 10:
+		return fmt.Sprintf("%.0f", value)
+	}
+	return fmt.Sprintf("%.2g", value)
+}

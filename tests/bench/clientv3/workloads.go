@@ -1,0 +1,316 @@
+package main
+
+import (
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/client/v3/concurrency"
+)
+
+// workload runs on a new cluster. Its function says what size counts.
+type workload struct {
+	name  string
+	size  int
+	run   func(c *cluster, size int)
+	flags []string
+}
+
+var workloads = []workload{
+	{"requests", 20_000, requests, nil},
+	{"tls", 20_000, putAndGet, []string{"--auto-tls"}},
+	{"fan-out", 3, fanOut, nil},
+	{"deleted", 200_000, deleted, nil},
+	{"watched-delete", 100_000, watchedDelete, nil},
+	{"long-keys", 100_000, longKeys, []string{"--quota-backend-bytes=67108864"}},
+	{"lock", 50_000, lock, nil},
+	{"rewritten", 60, rewritten, nil},
+	{"mixed", 1000, mixed, nil},
+	{"pods", 50_000, pods, nil},
+	{"watch", 100_000, resumeWatches, nil},
+	{"large-values", 1000, largeValues, []string{"--quota-backend-bytes=134217728"}},
+	{"lease-keys", 100_000, leaseKeys, nil},
+	{"million", 1_000_000, million, nil},
+}
+
+var (
+	prefix = clientv3.WithPrefix()
+	first  = clientv3.WithLimit(1)
+	noise  = string(must(io.ReadAll(io.LimitReader(rand.NewChaCha8([32]byte{}), 16*mebibyte))))
+)
+
+// value returns random bytes. They do not compress, which is MetaStore's worst case: etcd compresses nothing.
+func value(bytes int) string {
+	start := rand.IntN(len(noise) - bytes)
+	return noise[start : start+bytes]
+}
+
+func key(prefix string, i int) string { return fmt.Sprintf("%s%08d", prefix, i) }
+
+func expect(what string, got, want int) {
+	if got != want {
+		panic(fmt.Sprintf("%s: got %d, want %d", what, got, want))
+	}
+}
+
+// load writes count keys in transactions, and returns the revision afterwards.
+func (c *cluster) load(prefix string, count, valueBytes int, options ...clientv3.OpOption) int64 {
+	batch := min(100, 1+(256<<10)/(len(prefix)+valueBytes))
+	c.parallel((count+batch-1)/batch, 4, func(n int) {
+		var puts []clientv3.Op
+		for i := n * batch; i < min((n+1)*batch, count); i++ {
+			puts = append(puts, clientv3.OpPut(key(prefix, i), value(valueBytes), options...))
+		}
+		must(c.Txn(c.ctx).Then(puts...).Commit())
+	})
+	return c.revision()
+}
+
+func (c *cluster) revision() int64 { return must(c.Get(c.ctx, "none")).Header.Revision }
+func (c *cluster) compact()        { must(c.Compact(c.ctx, c.revision(), clientv3.WithCompactPhysical())) }
+
+func (c *cluster) defragment() {
+	for _, m := range c.members {
+		must(c.Defragment(c.ctx, m.clientURL))
+	}
+}
+
+// read measures a read of a prefix that must return want keys.
+func (c *cluster) read(measure string, repeats int, keys string, want int, options ...clientv3.OpOption) {
+	c.cpu(measure, repeats, 1, func(int) {
+		expect(measure, len(must(c.Get(c.ctx, keys, append(options, prefix)...)).Kvs), want)
+	})
+}
+
+// list reads a prefix in pages at one revision, as kube-apiserver does, and returns the number of keys.
+func (c *cluster) list(keys string, pageKeys, revision int64) (count int) {
+	end := clientv3.WithRange(clientv3.GetPrefixRangeEnd(keys))
+	for {
+		page := must(c.Get(c.ctx, keys, end, clientv3.WithLimit(pageKeys), clientv3.WithRev(revision)))
+		count += len(page.Kvs)
+		if !page.More {
+			return count
+		}
+		keys = string(page.Kvs[len(page.Kvs)-1].Key) + "\x00"
+	}
+}
+
+func (c *cluster) deleteAll(measure, keys string, want int) {
+	c.cpu(measure, 1, 1, func(int) { expect(measure, int(must(c.Delete(c.ctx, keys, prefix)).Deleted), want) })
+}
+
+func (c *cluster) connections(count int) (clients []*clientv3.Client) {
+	for range count {
+		clients = append(clients, c.connect())
+	}
+	return clients
+}
+
+// watch returns when the watch is established.
+func (c *cluster) watch(client *clientv3.Client, key string, options ...clientv3.OpOption) clientv3.WatchChan {
+	watch := client.Watch(c.ctx, key, append(options, clientv3.WithCreatedNotify())...)
+	<-watch
+	return watch
+}
+
+func receive(watch clientv3.WatchChan, events int) {
+	for response := range watch {
+		check(response.Err())
+		if events -= len(response.Events); events <= 0 {
+			break
+		}
+	}
+	expect("missing events", events, 0)
+}
+
+func putAndGet(c *cluster, requests int) {
+	clients := c.connections(16)
+	for _, bytes := range []int{256, 4096} {
+		keys := fmt.Sprintf("/%d/", bytes)
+		c.cpu(fmt.Sprintf("put of %d bytes, 64 clients", bytes), requests, 64, func(i int) {
+			must(clients[i%16].Put(c.ctx, key(keys, i), value(bytes)))
+		})
+		c.cpu(fmt.Sprintf("get of %d bytes, 64 clients", bytes), requests, 64, func(i int) {
+			expect("keys", len(must(clients[i%16].Get(c.ctx, key(keys, rand.IntN(requests)))).Kvs), 1)
+		})
+	}
+}
+
+func requests(c *cluster, requests int) {
+	c.report(row{"memory when empty", "MiB"}, c.memoryBytes()/mebibyte)
+	putAndGet(c, requests)
+	clients := c.connections(16)
+	revisions := make([]int64, 64)
+	c.cpu("compare-and-swap, 64 clients", requests, 64, func(i int) {
+		name := key("/swap/", i%64)
+		revisions[i%64] = c.swap(clients[i%16], revisions[i%64], clientv3.OpPut(name, value(256)))
+	})
+	c.cpu("transaction of 128 puts, 16 clients", 1+requests/20, 16, func(i int) {
+		puts := make([]clientv3.Op, 128)
+		for n := range puts {
+			puts[n] = clientv3.OpPut(key("/txn/", i*128+n), value(256))
+		}
+		must(clients[i%16].Txn(c.ctx).Then(puts...).Commit())
+	})
+}
+
+func fanOut(c *cluster, seconds int) {
+	clients := c.connections(10)
+	for _, load := range []struct{ watchers, rate int }{{100, 100}, {1000, 20}} {
+		name := key("/fan-out/", load.watchers)
+		watches := make([]clientv3.WatchChan, load.watchers)
+		c.parallel(load.watchers, 10, func(i int) { watches[i] = c.watch(clients[i%10], name) })
+		ticks := time.Tick(time.Second / time.Duration(load.rate))
+		c.cpu(fmt.Sprintf("put with %d watchers, %d per second", load.watchers, load.rate), seconds*load.rate, 1, func(int) {
+			<-ticks
+			must(c.Put(c.ctx, name, value(256)))
+			for _, watch := range watches {
+				receive(watch, 1)
+			}
+		})
+	}
+}
+
+func deleted(c *cluster, keys int) {
+	c.load("/deleted/", keys, 100)
+	c.deleteAll("delete by prefix", "/deleted/", keys)
+	must(c.Put(c.ctx, "/deleted/live", ""))
+	c.read("limit 1, before the compaction", 10, "/deleted/", 1, first)
+	c.cpu("compaction", 1, 1, func(int) { c.compact() })
+	c.read("limit 1, after it", 100, "/deleted/", 1, first)
+	c.restart()
+	c.read("limit 1, after a restart", 100, "/deleted/", 1, first)
+}
+
+func watchedDelete(c *cluster, keys int) {
+	c.load("/watched/", keys, 100)
+	watch := c.watch(c.Client, "/watched/", prefix, clientv3.WithPrevKV())
+	c.deleteAll("delete by prefix, under a watch with prev_kv", "/watched/", keys)
+	receive(watch, keys)
+}
+
+func longKeys(c *cluster, keys int) {
+	for round := range 20 {
+		c.load(key("/long/", round)+value(2048), keys/20, 0)
+		must(c.Delete(c.ctx, "/long/", prefix))
+		must(c.Put(c.ctx, "/long/live", ""))
+		c.compact()
+	}
+	c.restart()
+	c.defragment()
+	c.read("limit 1", 100, "/long/", 1, first)
+	c.report(row{"store files with one key left", "MiB"}, c.storeBytes()/mebibyte)
+}
+
+// lock leaves the deleted keys of earlier sessions under the lock's prefix, and then uses the lock.
+func lock(c *cluster, sessions int) {
+	for round := range sessions / 500 {
+		c.load(key("/lock/", round), 500, 0)
+		must(c.Delete(c.ctx, "/lock/", prefix))
+		c.compact()
+	}
+	c.cpu("session, lock and unlock", 500, 1, func(int) {
+		session := must(concurrency.NewSession(c.Client))
+		mutex := concurrency.NewMutex(session, "/lock")
+		check(mutex.Lock(c.ctx))
+		check(mutex.Unlock(c.ctx))
+		check(session.Close())
+	})
+}
+
+func rewritten(c *cluster, rewrites int) {
+	const keys = 5000
+	revision := c.load("/leases/", keys, 500)
+	for range rewrites {
+		c.load("/leases/", keys, 500)
+	}
+	old := clientv3.WithRev(revision)
+	c.read("limit 1 at the old revision", 10, "/leases/", 1, old, first)
+	c.read("list at the old revision", 10, "/leases/", keys, old)
+	c.read("keys only at the old revision", 10, "/leases/", keys, old, clientv3.WithKeysOnly())
+	c.cpu("pages of 500 at the old revision", 10, 1, func(int) { expect("keys", c.list("/leases/", 500, revision), keys) })
+	c.read("list now", 10, "/leases/", keys)
+	c.cpu("compaction", 1, 1, func(int) { c.compact() })
+}
+
+func mixed(c *cluster, keys int) {
+	for i := range keys {
+		must(c.Put(c.ctx, key("/small/", i), value(2048)))
+		must(c.Put(c.ctx, key("/large/", i), value(256<<10)))
+	}
+	c.read("list of 2 KiB values between large ones", 10, "/small/", keys)
+}
+
+func pods(c *cluster, keys int) {
+	revision := c.load("/pods/", keys, 4096)
+	pages := func(measure string, pageKeys int64) {
+		c.cpu(measure, 2, 1, func(int) { expect("keys", c.list("/pods/", pageKeys, revision), keys) })
+	}
+	pages("pages of 10,000", 10_000)
+	pages("pages of 500", 500)
+	c.read("filter that finds nothing", 2, "/pods/", 0, clientv3.WithMinModRev(revision+1))
+	c.cpu("HashKV", 2, 1, func(int) { must(c.HashKV(c.ctx, c.members[0].clientURL, 0)) })
+	c.cpu("snapshot", 1, 1, func(int) { must(io.Copy(io.Discard, must(c.SnapshotWithVersion(c.ctx)).Snapshot)) })
+	c.parallel(keys/10, 32, func(int) { must(c.Put(c.ctx, key("/pods/", rand.IntN(keys)), value(4096))) })
+	pages("pages of 500, after writes to a tenth", 500)
+	c.watch(c.Client, "/unrelated", clientv3.WithPrevKV())
+	c.deleteAll("delete all, beside a watch with prev_kv", "/pods/", keys)
+}
+
+func resumeWatches(c *cluster, revisions int) {
+	const watchers = 2000
+	c.parallel(revisions, 256, func(i int) { must(c.Put(c.ctx, key("/busy/", i%1000), value(256))) })
+	c.load("/quiet/", watchers, 0)
+	c.cpu("2,000 watches from scattered revisions", 1, 1, func(int) {
+		c.parallel(watchers, watchers, func(i int) {
+			receive(c.Watch(c.ctx, key("/quiet/", i), clientv3.WithRev(1+rand.Int64N(int64(revisions)))), 1)
+		})
+	})
+	c.cpu("one watch from the start", 1, 1, func(int) { receive(c.Watch(c.ctx, "/busy/", prefix, clientv3.WithRev(1)), revisions) })
+}
+
+func largeValues(c *cluster, puts int) {
+	ticks := time.Tick(20 * time.Millisecond)
+	c.peak("peak of all files", c.diskBytes, func() {
+		c.peak("peak of the store files, quota 128 MiB", c.storeBytes, func() {
+			c.cpu("put of 1 MiB", puts, 1, func(i int) {
+				<-ticks
+				must(c.Put(c.ctx, key("/large/", i%50), value(mebibyte)))
+				if i%50 == 49 {
+					c.compact()
+				}
+			})
+		})
+	})
+}
+
+func leaseKeys(c *cluster, keys int) {
+	lease := must(c.Grant(c.ctx, 3600)).ID
+	c.load("/leased/", keys, 100, clientv3.WithLease(lease))
+	c.cpu("time to live with keys", 3, 1, func(int) {
+		expect("keys", len(must(c.TimeToLive(c.ctx, lease, clientv3.WithAttachedKeys())).Keys), keys)
+	})
+	c.cpu("revoke", 1, 1, func(int) { must(c.Revoke(c.ctx, lease)) })
+}
+
+func million(c *cluster, keys int) {
+	c.load("/million/", keys, 256)
+	c.load("/million/", keys/5, 256)
+	c.read("first page of 500", 3, "/million/", min(keys, 500), clientv3.WithLimit(500))
+	c.compact()
+	slowest := time.Duration(0)
+	c.meanwhile(time.Millisecond, func() {
+		start := time.Now()
+		// etcd may time out while it defragments.
+		if _, err := c.Put(c.ctx, "/other", ""); err != nil && c.server.name != "etcd" {
+			panic(err)
+		}
+		slowest = max(slowest, time.Since(start))
+	}, func() { c.wall("defragmentation under writes", c.defragment) })
+	c.report(row{"slowest put during it", "ms"}, milliseconds(slowest))
+	c.wall("second defragmentation", c.defragment)
+	c.wall("restart", c.restart)
+	c.deleteAll("delete by prefix", "/million/", keys)
+}
