@@ -36,7 +36,7 @@ use self::stall::StallDetector;
 use crate::Keyspace;
 
 /// The row of `meta` that holds the record.
-const MIRROR_ROW: &[u8] = b"server/mirror";
+const MIRROR_ROW: &[u8] = b"server/following";
 
 /// The initial `meta` row of a mirror just seeded from a cluster in Raft term `term`.
 pub fn initial_row(term: u64) -> (Bytes, Bytes) {
