@@ -109,12 +109,12 @@ fn has_database(directory: &Path) -> Result<bool, EngineError> {
             directory.display()
         )));
     }
-    let belongs_here = |name: &String| {
+    let is_database_file = |name: &String| {
         name == LOST_AND_FOUND
             || FILES_BEFORE_CURRENT.iter().any(|known| name.starts_with(known))
             || name.ends_with(".dbtmp")
     };
-    names.retain(|name| !belongs_here(name));
+    names.retain(|name| !is_database_file(name));
     names.sort();
     match names.first() {
         None => Ok(false),

@@ -257,7 +257,7 @@ impl State {
 
     fn notify(&self) {
         let (lock, changed) = &self.changed;
-        let _waiters_are_asleep = lock.lock();
+        let _guard = lock.lock();
         changed.notify_all();
     }
 

@@ -165,9 +165,9 @@ impl KeyCounts {
 
     /// The fences inside a range, excluding its start.
     pub fn fences_in(&self, range: &KeyRange) -> Vec<Bytes> {
-        let behind = (Bound::Excluded(range.start.clone()), Bound::Unbounded);
+        let after = (Bound::Excluded(range.start.clone()), Bound::Unbounded);
         self.blocks
-            .range(behind)
+            .range(after)
             .map(|(fence, _)| fence.clone())
             .take_while(|fence| range.contains(fence))
             .collect()

@@ -400,12 +400,12 @@ pub(crate) fn count_live(
 
 /// Splits a range into the part scanned so far, up to and including `key`, and the rest.
 fn split_after(range: &KeyRange, direction: Direction, key: &[u8]) -> (KeyRange, KeyRange) {
-    let border = match direction {
+    let boundary = match direction {
         Direction::Forward => Bytes::from([key, b"\0"].concat()),
         Direction::Backward => Bytes::copy_from_slice(key),
     };
-    let below = KeyRange { start: range.start.clone(), end: RangeEnd::Before(border.clone()) };
-    let above = KeyRange { start: border, end: range.end.clone() };
+    let below = KeyRange { start: range.start.clone(), end: RangeEnd::Before(boundary.clone()) };
+    let above = KeyRange { start: boundary, end: range.end.clone() };
     match direction {
         Direction::Forward => (below, above),
         Direction::Backward => (above, below),
