@@ -24,7 +24,7 @@ use crate::topology::{Domain, HOSTNAME, domains_with_quorum};
 use crate::version::Version;
 
 /// A certificate this close to expiry should have been renewed long ago.
-const EXPIRY_WARNING_HOURS: i64 = 7 * 24;
+const MAX_EXPIRY_WARNING: Duration = Duration::from_secs(7 * 86400);
 /// Quota usage at which the status warns.
 const QUOTA_NEAR_PERCENT: i64 = 90;
 /// How late a backup may be before the condition reports it.
@@ -701,8 +701,12 @@ fn certificates_ready(context: &Context<'_>) -> ConditionDraft {
             "the certificates have not been issued yet",
         );
     }
+    // A short-lived certificate is always close to expiry, so warn only once its renewal is overdue. If `renewBefore`
+    // exceeds the lifetime, cert-manager renews with a third of the lifetime left.
+    let tls = &context.spec.tls;
+    let renew_before = tls.renew_before.or(Duration::MAX).min(tls.duration.or(Duration::MAX) / 3);
     match certificates.next_expiry {
-        Some(end) if end.duration_since(context.now).as_hours() < EXPIRY_WARNING_HOURS => {
+        Some(end) if end < context.now + MAX_EXPIRY_WARNING.min(renew_before / 2) => {
             ConditionDraft::new(
                 false,
                 reasons::RENEWAL_FAILED,

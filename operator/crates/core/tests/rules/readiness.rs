@@ -180,3 +180,19 @@ fn unstarted_tasks_and_dry_runs_do_not_use_up_their_name() {
         TaskStep::Finish { phase: JobPhase::Failed, result: String::new() }
     ));
 }
+
+#[test]
+fn a_certificate_is_unhealthy_only_once_its_renewal_is_overdue() {
+    for (duration, hours_left, expected) in
+        [("2160h", 169, "True"), ("2160h", 167, "False"), ("24h", 8, "True"), ("24h", 3, "False")]
+    {
+        let (mut spec, mut observed) = healthy(3);
+        spec.tls.duration = duration.into();
+        observed.certificates.is_enabled = true;
+        observed.certificates.is_ready = true;
+        observed.certificates.next_expiry = Some(now() + Duration::from_secs(hours_left * 3600));
+        let (status, _) =
+            state_of(&decide(&spec, &observed, now()), conditions::CERTIFICATES_READY);
+        assert_eq!(status, expected, "{hours_left} h of {duration}");
+    }
+}
