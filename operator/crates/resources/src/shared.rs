@@ -284,7 +284,9 @@ fn certificates(cluster: &Cluster<'_>) -> Vec<Value> {
             secret_name: secret,
             common_name: secret,
             duration: &tls.duration.0,
-            renew_before: &tls.renew_before.0,
+            // cert-manager rejects a period that is not shorter than the lifetime. Its default is a third of it.
+            renew_before: (tls.renew_before.parse() < tls.duration.parse())
+                .then_some(&tls.renew_before.0),
             private_key: PrivateKey { algorithm: "ECDSA", size: 256, rotation_policy: "Always" },
             usages,
             issuer_ref: &issuer.issuer_ref,

@@ -34,7 +34,8 @@ pub(crate) struct CertificateSpec<'a> {
     pub(crate) secret_name: &'a str,
     pub(crate) common_name: &'a str,
     pub(crate) duration: &'a str,
-    pub(crate) renew_before: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) renew_before: Option<&'a str>,
     pub(crate) private_key: PrivateKey,
     pub(crate) usages: &'a [&'a str],
     pub(crate) issuer_ref: &'a IssuerReference,

@@ -442,6 +442,18 @@ fn certificates_include_alt_names_and_ip_addresses() {
 }
 
 #[test]
+fn certificates_omit_a_renewal_period_that_cert_manager_rejects() {
+    for (duration, expected) in [("721h", json!("720h")), ("720h", json!(null))] {
+        let mut spec = secure_spec();
+        spec.tls.duration = duration.into();
+        let all = Capabilities { cert_manager: true, prometheus: false };
+        let objects = with_cluster(&spec, |cluster| shared_objects(cluster, 3, true, all));
+        let certificate = objects.iter().find(|object| object["kind"] == "Certificate");
+        assert_eq!(certificate.unwrap()["spec"]["renewBefore"], expected);
+    }
+}
+
+#[test]
 fn template_hash_changes_only_when_members_must_restart() {
     let base = spec(json!({}));
     let hash = |spec: &ClusterSpec| with_cluster(spec, |cluster| template_hash(cluster).unwrap());
