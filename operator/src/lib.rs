@@ -48,7 +48,7 @@ pub mod testing {
     pub use crate::job_state::job_state;
     pub use crate::kubernetes::{client_with_timeout, contains};
     pub use crate::long_calls::LongCalls;
-    pub use crate::manager::{check_crds, listen, make_context, missing_field};
+    pub use crate::manager::{capabilities, check_crds, listen, make_context, missing_field};
     pub use crate::member_client::MemberClient;
     pub use crate::observe::{summarize_backups, tag_of};
     pub use crate::reconcile::{counters_are_due, pass};

@@ -157,7 +157,7 @@ pub async fn make_context(
         nodes: Nodes::default(),
         rollouts: Mutex::new(Rollouts::new(settings.max_concurrent_rollouts)),
         long_calls: LongCalls::default(),
-        capabilities: ArcSwap::from_pointee(capabilities(&client).await),
+        capabilities: ArcSwap::from_pointee(capabilities(&client, Capabilities::default()).await),
         client_port,
         client,
     })
@@ -260,21 +260,24 @@ pub fn missing_field(
     }
 }
 
-async fn capabilities(client: &Client) -> Capabilities {
-    let has = async |group: &str, version: &str| {
-        let group = format!("{group}/{version}");
-        client.list_api_group_resources(&group).await.is_ok_and(|list| !list.resources.is_empty())
+/// Discovers the optional APIs. A failed request keeps the previous result: it does not mean that an API is gone.
+pub async fn capabilities(client: &Client, previous: Capabilities) -> Capabilities {
+    let has = async |api: &str, previous: bool| match client.list_api_group_resources(api).await {
+        Ok(list) => !list.resources.is_empty(),
+        Err(kube::Error::Api(status)) if status.code == 404 => false,
+        Err(_) => previous,
     };
     Capabilities {
-        cert_manager: has("cert-manager.io", "v1").await,
-        prometheus: has("monitoring.coreos.com", "v1").await,
+        cert_manager: has("cert-manager.io/v1", previous.cert_manager).await,
+        prometheus: has("monitoring.coreos.com/v1", previous.prometheus).await,
     }
 }
 
 async fn discover(context: Arc<Context>) {
     loop {
         tokio::time::sleep(DISCOVERY_INTERVAL).await;
-        context.capabilities.store(Arc::new(capabilities(&context.client).await));
+        let discovered = capabilities(&context.client, context.capabilities()).await;
+        context.capabilities.store(Arc::new(discovered));
     }
 }
 

@@ -4,14 +4,15 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use metastore_operator::testing::{
-    Telemetry, check_crds, client_with_timeout, contains, identity_data, listen, missing_field,
-    read_identity, summarize_backups, tag_of,
+    Telemetry, capabilities, check_crds, client_with_timeout, contains, identity_data, listen,
+    missing_field, read_identity, summarize_backups, tag_of,
 };
 use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{
     BackupStore, ClusterStatus, MetaStoreBackup, MetaStoreBackupSchedule, RestoreSource, names,
 };
 use metastore_operator_core::{BadTemplate, Identity, RestoreRecord};
+use metastore_operator_resources::Capabilities;
 use serde_json::json;
 
 #[test]
@@ -182,6 +183,20 @@ async fn a_deleted_namespace_does_not_keep_the_operator_from_starting() {
     checked(&["gone", "team"]).await.unwrap();
     let error = checked(&["gone", "without-definitions"]).await.unwrap_err();
     assert!(error.to_string().contains("not installed"), "{error}");
+}
+
+#[tokio::test]
+async fn failed_discovery_does_not_mean_that_an_api_is_gone() {
+    let listener = listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let fails = axum::routing::get(async || axum::http::StatusCode::INTERNAL_SERVER_ERROR);
+    let router = axum::Router::new().route("/apis/cert-manager.io/v1", fails);
+    tokio::spawn(async move { axum::serve(listener, router).await.unwrap() });
+    let mut config = kube::Config::new(url.parse().unwrap());
+    config.root_cert = Some(Vec::new());
+    let client = client_with_timeout(&config, std::time::Duration::from_secs(20)).unwrap();
+    let found = capabilities(&client, Capabilities { cert_manager: true, prometheus: true }).await;
+    assert_eq!((found.cert_manager, found.prometheus), (true, false));
 }
 
 fn condition(kind: &str, status: &str, reason: &str) -> Condition {
