@@ -9,7 +9,9 @@ use kube::ResourceExt;
 use metastore_operator_api::{
     BackupSpec, JobPhase, MetaStoreBackup, MetaStoreTask, RestoreSource, names,
 };
-use metastore_operator_core::{TaskStep, task_start_record, task_status_after};
+use metastore_operator_core::{
+    TaskStep, task_failure_record, task_start_record, task_status_after,
+};
 use metastore_operator_resources::{JobBuilder, JobOwner, string_map};
 
 use super::Applier;
@@ -131,6 +133,9 @@ impl Applier<'_> {
             | TaskStep::Finish { .. } => {}
         }
         let status = task_status_after(&task, step, result, &self.observed.observation, self.now);
+        if let Some(record) = task_failure_record(&task, step, status.phase, self.identity()?) {
+            self.update_identity(&record).await?;
+        }
         write_status(&api, name, "MetaStoreTask", &status).await?;
         // Do this only once the status records the result of the test restore.
         if *step == TaskStep::SafetyBackup {

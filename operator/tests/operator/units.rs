@@ -27,6 +27,7 @@ fn identity_round_trips_through_its_config_map() {
         relocation_abandoned: Some(now),
         planned_compaction: Some((9, Timestamp::UNIX_EPOCH)),
         started_tasks: vec![("undo".into(), "1".into())],
+        failed_tasks: vec!["undo".into()],
         rebalances: Some((2, Timestamp::UNIX_EPOCH)),
         token: "t".into(),
         cluster_id: Some(0xcdf8_1819_4e3a_8c32),

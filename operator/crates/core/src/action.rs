@@ -320,6 +320,8 @@ pub enum IdentityChange {
         /// UID of the task object.
         uid: String,
     },
+    /// The task with this name has failed after it started.
+    TaskFailed(String),
     /// Replace this member to spread out the quorum. `None` once it is spread.
     Rebalance(Option<String>),
     /// Space reclamation has finished.

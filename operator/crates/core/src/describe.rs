@@ -94,6 +94,7 @@ impl Display for IdentityChange {
             Self::UsageFell(percent) => write!(f, "record that {percent}% of the quota is in use"),
             Self::Relocate(name) => write!(f, "replace {name} with a member on another node"),
             Self::RelocationAbandoned => f.write_str("give up moving a member to another node"),
+            Self::TaskFailed(name) => write!(f, "record the failure of the task {name}"),
             Self::TaskStarted { name, .. } => write!(f, "record the start of the task {name}"),
             Self::Rebalance(Some(name)) => write!(f, "replace {name} with a member elsewhere"),
             Self::Rebalance(None) => f.write_str("record that the members are spread"),

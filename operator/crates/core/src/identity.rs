@@ -8,7 +8,7 @@ use crate::rules::storage::quota_used_percent;
 
 /// How many replacements are recorded: more than any useful hourly limit.
 const REPLACEMENTS_MAX: usize = 100;
-/// How many tasks are recorded. With maximum-length names, they fill a third of a ConfigMap.
+/// How many tasks are recorded. With maximum-length names, they fill a third of a ConfigMap, or half if all fail.
 const MAX_STARTED_TASKS: usize = 1000;
 
 /// Returns the updated identity. `observed` supplies the effective spec and template.
@@ -66,8 +66,11 @@ pub fn change_identity(
         IdentityChange::TaskStarted { name, uid } => {
             identity.started_tasks.push((name.clone(), uid.clone()));
             let surplus = identity.started_tasks.len().saturating_sub(MAX_STARTED_TASKS);
-            identity.started_tasks.drain(..surplus);
+            for (name, _) in identity.started_tasks.drain(..surplus) {
+                identity.failed_tasks.retain(|failed| *failed != name);
+            }
         }
+        IdentityChange::TaskFailed(name) => identity.failed_tasks.push(name.clone()),
         IdentityChange::Rebalance(None) => identity.rebalances = None,
         IdentityChange::Rebalance(Some(name)) => {
             let attempts = identity.rebalances.map_or(0, |(attempts, _)| attempts);
@@ -102,6 +105,7 @@ pub fn change_identity(
                 token: format!("{seed}-{}", now.as_second()),
                 replacements: identity.replacements,
                 started_tasks: identity.started_tasks,
+                failed_tasks: identity.failed_tasks,
                 restored: identity.restored,
                 good_spec: identity.good_spec,
                 good_template: identity.good_template,

@@ -196,6 +196,8 @@ pub struct Identity {
     pub planned_compaction: Option<(i64, Timestamp)>,
     /// Names and UIDs of started tasks, newest last. Each name runs only once.
     pub started_tasks: Vec<(String, String)>,
+    /// Names of the started tasks that have failed.
+    pub failed_tasks: Vec<String>,
     /// The number of unsuccessful rebalancing attempts, and the time of the last one.
     pub rebalances: Option<(u32, Timestamp)>,
     /// The backup that the cluster was bootstrapped from: empty if it started empty, `None` if unknown.

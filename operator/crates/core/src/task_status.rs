@@ -45,6 +45,25 @@ pub fn task_start_record(
     is_needed.then_some(IdentityChange::TaskStarted { name, uid })
 }
 
+/// Returns the record to write before the status of a task that has used up its name and failed. `None` if it exists.
+pub fn task_failure_record(
+    task: &MetaStoreTask,
+    step: &TaskStep,
+    phase: JobPhase,
+    identity: &Identity,
+) -> Option<IdentityChange> {
+    let has_started =
+        recorded_uid(task, identity).is_some() || task_start_record(task, step, identity).is_some();
+    let is_needed = has_started
+        && matches!(phase, JobPhase::Failed | JobPhase::Rejected)
+        && !has_failed(task, identity);
+    task.metadata.name.clone().filter(|_| is_needed).map(IdentityChange::TaskFailed)
+}
+
+fn has_failed(task: &MetaStoreTask, identity: &Identity) -> bool {
+    task.metadata.name.as_ref().is_some_and(|name| identity.failed_tasks.contains(name))
+}
+
 /// Returns the status of a task that has not started. `cluster` is `None` if the cluster does not exist.
 pub fn pending_task_status(
     task: &MetaStoreTask,
@@ -54,11 +73,17 @@ pub fn pending_task_status(
 ) -> Option<TaskStatus> {
     let mut status = task.status.clone().unwrap_or_default();
     if is_duplicate_task(task, identity) {
-        let result = "a task with this name has already started; use another name to run it again";
+        let (result, readiness) = if identity.is_some_and(|identity| has_failed(task, identity)) {
+            let result = "a task with this name has failed; use another name to run it again";
+            (result, Readiness::stalled(reasons::ALREADY_STARTED, result))
+        } else {
+            let result =
+                "a task with this name has already started; use another name to run it again";
+            // There is nothing left to do, so a deployment that includes this task must not fail.
+            (result, Readiness::ready(reasons::ALREADY_STARTED, result))
+        };
         status.phase = JobPhase::Rejected;
         status.result = Some(result.to_owned());
-        // There is nothing left to do, so a deployment that includes this task must not fail.
-        let readiness = Readiness::ready(reasons::ALREADY_STARTED, result);
         return Some(with_conditions(task, status, readiness, now));
     }
     let why = match cluster {

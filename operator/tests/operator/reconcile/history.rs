@@ -167,6 +167,28 @@ async fn restored_or_reapplied_task_does_not_run_again() {
 }
 
 #[tokio::test]
+async fn task_with_the_name_of_a_failed_one_is_stalled() {
+    // The Job of the undo ends without a report.
+    let harness = three_member_cluster().await;
+    let task = json!({
+        "apiVersion": "metastore.io/v1alpha1",
+        "kind": "MetaStoreTask",
+        "metadata": {"name": "t", "namespace": "n", "uid": "1"},
+        "spec": {"clusterRef": {"name": "c"}, "undo": {"target": "key=a"}},
+    });
+    harness.server.world.lock().objects.insert("metastoretasks/t".into(), task);
+    *harness.server.crash_policy.lock() = CrashPolicy::Each;
+    harness.settle().await;
+    assert_eq!(harness.get("metastoretasks/t")["status"]["phase"], "Failed");
+    *harness.server.crash_policy.lock() = CrashPolicy::None;
+    let task = serde_json::from_value(recreate(&harness, "metastoretasks/t")).unwrap();
+    task_pass(&task, &harness.context).await.unwrap();
+    let status = &harness.get("metastoretasks/t")["status"];
+    let stalled = json!({"type": "Stalled", "status": "True", "reason": "AlreadyStarted"});
+    assert!(contains(&status["conditions"][3], &stalled), "{status}");
+}
+
+#[tokio::test]
 async fn recreated_backup_keeps_its_artifact_unless_it_is_foreign() {
     let harness = three_member_cluster().await;
     for (artifact, is_kept) in [("n/c/7777/b-1.db", true), ("other/c/7777/b-1.db", false)] {
