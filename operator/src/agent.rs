@@ -313,18 +313,19 @@ async fn restore_and_compare(
     let restore_seconds = i64::try_from(started.elapsed().as_secs()).unwrap_or(i64::MAX);
     // etcdutl expects the database file, whereas metastoreutl expects the data directory.
     let etcd_db_file = target.join("member").join("snap").join("db");
-    let data = if etcd_db_file.is_file() { etcd_db_file } else { target };
+    let data = if etcd_db_file.is_file() { &etcd_db_file } else { &target };
     let revision = report.revision.to_string();
     let message = match report.hash_kv {
         None => "restored; there was no hash of the live data to compare with".to_owned(),
         Some(expected) => {
             // Hash the restored data, not the snapshot file.
             let output =
-                run_utility(&["hashkv", &text(&data)?, "--rev", &revision, "--write-out=json"])
+                run_utility(&["hashkv", &text(data)?, "--rev", &revision, "--write-out=json"])
                     .await?;
             compare(report, expected, &serde_json::from_str(&output)?)?
         }
     };
+    let _ = std::fs::remove_dir_all(&target);
     Ok(VerifyReport { restore_seconds, message })
 }
 
@@ -388,6 +389,11 @@ async fn restore(settings: &AgentSettings) -> anyhow::Result<String> {
         source.artifact = artifact;
     }
     let report = download(&source, &file).await?;
+    // Nobody has chosen this backup, and the store does not record whether it passed its verification.
+    if settings.latest_or_empty {
+        let verified = restore_and_compare(settings, &file, &report).await;
+        verified.with_context(|| format!("the latest backup, {}, is unusable", source.artifact))?;
+    }
     let cluster = format!("{}={}", settings.name, settings.peer_url);
     let bump = settings.bump_revision.max(settings.min_revision - report.revision);
     let bump_text = bump.to_string();

@@ -11,6 +11,8 @@ use metastore_operator::testing::{
 };
 use metastore_operator_core::BackupReport;
 use metastore_proto::etcdserverpb::SnapshotResponse;
+use metastore_tests::Member;
+use metastore_tests::binaries::subject;
 use prost::Message;
 
 const SHORT_IDLE_TIMEOUT: Duration = Duration::from_millis(300);
@@ -110,4 +112,40 @@ async fn the_latest_backup_is_the_newest_complete_one_of_any_cluster_id() {
     assert!(bootstrap_artifact(&store, "n/new", "n/new").await.is_err());
     write("n/c/2/damaged.db.manifest.json", "{");
     assert!(bootstrap_artifact(&store, "n/c", "n/c").await.is_err());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn latest_or_empty_does_not_restore_a_backup_that_fails_verification() {
+    let member = Member::start(subject()).await;
+    member.client().put("key", "value").await.unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let dir = directory.path();
+    let config = "initial-cluster-state: \"new\"\ninitial-cluster-token: \"t\"\n";
+    std::fs::write(dir.join("config"), config).unwrap();
+    let agent = async |command: &str, artifact: &str| {
+        let settings = serde_json::json!({
+            "store": {"pvc": {"claimName": "b"}}, "artifact": artifact, "latestOrEmpty": true,
+            "endpoint": member.endpoint(), "name": "m", "peerUrl": "http://localhost:2380",
+            "scratchDirectory": dir, "dataDirectory": dir.join("data"), "configFile": dir.join("config"),
+        });
+        let mut agent = tokio::process::Command::new("metastore-operator");
+        agent.args(["agent", command]).env("PATH", subject().path().parent().unwrap());
+        agent.env("METASTORE_AGENT_SETTINGS", settings.to_string());
+        agent.env("METASTORE_BACKUP_DIRECTORY", dir);
+        agent.env("METASTORE_TERMINATION_LOG", dir.join("message"));
+        let status = agent.output().await.unwrap().status;
+        let message = std::fs::read_to_string(dir.join("message")).unwrap();
+        if status.success() { Ok(message) } else { Err(message) }
+    };
+    let intact = agent("backup", "n/c/1/a.db").await.unwrap();
+    let mut report: BackupReport = serde_json::from_str(&intact).unwrap();
+    report.hash_kv = report.hash_kv.map(|hash| !hash);
+    let manifest = dir.join("n/c/1/a.db.manifest.json");
+    std::fs::write(&manifest, serde_json::to_string(&report).unwrap()).unwrap();
+    let error = agent("restore", "n/c").await.unwrap_err();
+    assert!(error.contains("n/c/1/a.db, is unusable: the data differs"), "{error}");
+    assert!(!dir.join("data").exists());
+
+    std::fs::write(&manifest, intact).unwrap();
+    assert_eq!(agent("restore", "n/c").await.unwrap(), "restored revision 2 of n/c/1/a.db");
 }
