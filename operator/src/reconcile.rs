@@ -12,8 +12,8 @@ use kube::{Resource, ResourceExt};
 use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{ClusterStatus, MetaStoreCluster, names};
 use metastore_operator_core::{
-    Action, Decision, EffectiveSpec, Failure, StatusChange, StorageEvent, decide, status_after,
-    status_after_failed_observation, storage_events,
+    Action, Decision, EffectiveSpec, Failure, Observation, Start, StatusChange, StorageEvent,
+    decide, status_after, status_after_failed_observation, storage_events,
 };
 use metastore_operator_resources::{Cluster, has_pod_monitor};
 
@@ -139,6 +139,11 @@ pub async fn pass(object: &MetaStoreCluster, context: &Context) -> anyhow::Resul
     let in_progress = matches!(outcome, Ok(false));
     if !in_progress {
         report(context, &object, &decision, outcome.as_ref().err()).await;
+    }
+    if outcome.is_ok()
+        && let Some(note) = bootstrap_note(action, &observed.observation)
+    {
+        publish(context, &object, EventType::Normal, reasons::BOOTSTRAPPED, note).await;
     }
     let failure = outcome.as_ref().err().map(failure);
     let status = status_after(&decision, &previous, failure.as_ref(), now);
@@ -266,6 +271,14 @@ async fn report(
         Some(error) => (EventType::Warning, format!("{}: {}", decision.why, failure_text(error))),
     };
     publish(context, object, kind, action_name(action), &note).await;
+}
+
+/// Returns where the first member's data came from, if this action ends its bootstrap. Its next Pod no longer says so.
+fn bootstrap_note<'a>(action: &Action, observed: &'a Observation) -> Option<&'a str> {
+    let Action::SetStart { name, start: Start::Run, .. } = action else {
+        return None;
+    };
+    observed.member(name)?.pod.as_ref()?.restore_result.as_deref()
 }
 
 async fn publish(

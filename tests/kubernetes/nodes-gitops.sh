@@ -9,10 +9,12 @@ git_chart() {
         --set spec.recovery.memberReplacement.unhealthyAfter=45s \
         --set-json "spec.resources=$resources" --set-json "spec.bootstrap.restore.latestOrEmpty.store=$git_store" "$@"
 }
+bootstrap_event() { kubectl get events --field-selector involvedObject.name=git,reason=Bootstrapped | grep "$1"; }
 helm_waits() {
     kubectl create secret generic git-s3 --from-literal=AWS_ACCESS_KEY_ID=access --from-literal=AWS_SECRET_ACCESS_KEY=secret-secret
     git_chart
     is "$git_replicas/$git_replicas" field msc git '{.status.ready}'
+    bootstrap_event "default/git has no backup: the cluster starts empty"
 }
 step "helm waits for a cluster, which finds no backup and starts empty" helm_waits
 helm_rolls_back() {
@@ -75,6 +77,7 @@ YAML
     kubectl delete pvc,configmap,secret -l metastore.io/cluster=git --timeout="${timeout_seconds}s"
     git_chart
     is new value git orders/1
+    bootstrap_event "restored revision"
     helm uninstall git --wait --timeout "${timeout_seconds}s"
 }
 step "after a total loss, the same manifest restores the newest backup" lose_everything

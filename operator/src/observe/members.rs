@@ -142,8 +142,15 @@ pub(crate) fn pod(pod: &Pod) -> PodObservation {
             .cloned()
             .unwrap_or_default(),
         waiting_reason: waiting_reason(pod),
+        restore_result: restore_result(pod),
         node_unresponsive_since: node_unresponsive_since(pod),
     }
+}
+
+fn restore_result(pod: &Pod) -> Option<String> {
+    let mut containers = pod.status.as_ref()?.init_container_statuses.iter().flatten();
+    let restore = containers.find(|container| container.name == names::RESTORE_CONTAINER)?;
+    restore.state.as_ref()?.terminated.as_ref()?.message.clone()
 }
 
 /// When the server container started. `None` if it is not running or has restarted.

@@ -136,6 +136,8 @@ pub mod reasons {
     pub const STORAGE_CORRUPT: &str = "StorageCorrupt";
     /// A member is rebuilding its storage from the other members.
     pub const STORAGE_REPAIRING: &str = "StorageRepairing";
+    /// Events only: the first member has restored a backup, or found none and started empty.
+    pub const BOOTSTRAPPED: &str = "Bootstrapped";
     /// Events only: a member's storage has been repaired.
     pub const STORAGE_REPAIRED: &str = "StorageRepaired";
     /// A member needs replacing, but the hourly limit has been reached.

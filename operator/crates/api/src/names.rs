@@ -56,6 +56,9 @@ pub const METRICS_PORT: u16 = 2381;
 /// Name of the container with the server.
 pub const SERVER_CONTAINER: &str = "metastore";
 
+/// Name of the init container that restores a backup for the first member.
+pub const RESTORE_CONTAINER: &str = "restore";
+
 /// Name of the backup container.
 pub const AGENT_CONTAINER: &str = "agent";
 

@@ -357,6 +357,8 @@ pub struct PodObservation {
     pub template_hash: String,
     /// The reason and message why it is not running, if Kubernetes reports them.
     pub waiting_reason: Option<String>,
+    /// The termination message of the init container that restores a backup.
+    pub restore_result: Option<String>,
     /// Since when its kubelet has been overdue to start or terminate it. In the future during the termination grace
     /// period.
     pub node_unresponsive_since: Option<Timestamp>,

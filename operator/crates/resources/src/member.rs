@@ -317,7 +317,7 @@ fn add_restore(cluster: &Cluster<'_>, member: &str, restore: &SeedRestore, pod: 
     }
     mounts.extend(base_mounts());
     let container = Container {
-        name: "restore".into(),
+        name: names::RESTORE_CONTAINER.into(),
         image: Some(cluster.platform.operator_image.clone()),
         image_pull_policy: Some(pull_policy(cluster.spec.image.pull_policy).into()),
         command: strings(["metastore-operator"]),
