@@ -2,7 +2,7 @@
 
 use std::io;
 use std::ops::RangeInclusive;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -28,6 +28,8 @@ use crate::discovery::{DiscoveryError, dns, registry};
 
 /// Timeout for an HTTP request to a peer.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a joining member retries peers that do not respond.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Size limit for a peer's response. Far more than any member list needs.
 const MEMBERS_BYTES_MAX: usize = 1 << 20;
 
@@ -188,7 +190,29 @@ async fn check_not_bootstrapped(
     Ok(())
 }
 
+/// Retries after a timeout: a NetworkPolicy drops a new Pod's packets until the network plugin has caught up.
 async fn join(
+    config: &Config,
+    dialer: &PeerDialer,
+    configured: &InitialCluster,
+    seeds: &[SeedMember],
+) -> Result<Identity, BootstrapError> {
+    let started = Instant::now();
+    loop {
+        let attempt_started = Instant::now();
+        match try_join(config, dialer, configured, seeds).await {
+            Err(error @ BootstrapError::Peers(_))
+                if attempt_started.elapsed() >= MEMBERS_TIMEOUT
+                    && started.elapsed() < JOIN_TIMEOUT =>
+            {
+                tracing::warn!(%error, "failed to join the cluster; retrying");
+            }
+            result => return result,
+        }
+    }
+}
+
+async fn try_join(
     config: &Config,
     dialer: &PeerDialer,
     configured: &InitialCluster,
