@@ -226,13 +226,6 @@ step "the peer port rejects a client certificate" only_members
 step "clients write and read with TLS" start_clients secure-clients https://secure:2379 \
     -cacert=/tls/ca.crt -cert=/tls/tls.crt -key=/tls/tls.key -user=root -password=/root-user/password
 during secure-clients "growing from one to three with TLS" scale secure 3
-# The serial number of the certificate that a member presents.
-certificate_serial() {
-    local address
-    address=$(field pod "$1" '{.status.podIP}')
-    # It presents its own certificate before it rejects a client without one.
-    { openssl s_client -connect "$address:2379" </dev/null 2>/dev/null || true; } | openssl x509 -noout -serial
-}
 rotate_certificates() {
     local pods pod
     local -A serials starts

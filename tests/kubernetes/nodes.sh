@@ -11,9 +11,8 @@
 #   tests/kubernetes/nodes.sh          BIN_DIR=target/release: where the binaries are (default: target/debug)
 #   KEEP=1 tests/kubernetes/nodes.sh   leave everything running for inspection; cluster/down.sh --purge stops it
 #   REPORT=FILE                        write a table of the write downtime during each operation
-#   PARTS=lifecycle                    only some parts; default: lifecycle misconfiguration history charts gitops live-migration
+#   PARTS=lifecycle                    only some parts; default: all nodes-*.sh except chaos
 #   PARTS=chaos MINUTES=60             random user, cloud and node faults; not run by default. SEED=N replays them
-#   PARTS=monitoring                   dashboards and alerts in a real Prometheus; not run by default until it has run on nodes
 #   TIMEOUT_FACTOR=2                   multiplies all timeouts, for a busy machine
 #
 # Needs root and its own namespaces and cgroups, and reports anything missing. Run it with `make e2e-nodes`.
@@ -45,7 +44,7 @@ unshare --mount --net --uts true 2>/dev/null || die "cannot run here: not permit
 
 finish() {
     local status=$?
-    for process in ${operator_killer:-} ${object_store:-} ${prometheus:-}; do kill "$process" 2>/dev/null || true; done
+    for process in ${operator_killer:-} ${object_store:-} ${prometheus:-} ${cert_manager:-}; do kill "$process" 2>/dev/null || true; done
     if [ "$status" != 0 ]; then
         say "failed; current state:"
         kubectl get pods,msc,msb,mst,pvc -A -o wide >&2 || true
@@ -171,6 +170,13 @@ kill_operator() { { kubectl delete pod -n metastore-system --grace-period=0 --fo
 # Takes a node's network down or up.
 set_node_2_link() { ip link set "${BRIDGE:-mst0}-n2" "$1"; }
 follower() { field msc "$1" '{.status.members[?(@.role=="Follower")].name}' | cut -d' ' -f1; }
+# The serial number of the certificate that a member presents.
+certificate_serial() {
+    local address
+    address=$(field pod "$1" '{.status.podIP}')
+    # It presents its own certificate before it rejects a client without one.
+    { openssl s_client -connect "$address:2379" </dev/null 2>/dev/null || true; } | openssl x509 -noout -serial
+}
 # A local S3 server with the bucket `backups`.
 s3_address=${NODE_NET:-10.97.0}.1:17070
 start_object_store() {
@@ -254,18 +260,19 @@ step "it does not reach the peer port" reaches_one_port
 # --- continuous client load
 # start_clients RECORD CLUSTER-URL [FLAG…]: mounts a secure cluster's Secrets, if any. Node 3 is never drained or partitioned.
 start_clients() {
-    local record=$1 url=$2 flags
+    local record=$1 url=$2 cluster=${2#*//} flags
+    cluster=${cluster%:*}
     shift 2
     flags=$(printf '"%s", ' "$@" | sed 's/^"", $//')
     pod "$record" "image: \"localhost/clients:0.1.0-test\",
       args: [\"-endpoints=$url\", -duration=24h, -output=/record/history.jsonl, $flags history],
       volumeMounts: [{name: record, mountPath: /record}, {name: tls, mountPath: /tls}, {name: root, mountPath: /root-user}]" \
-        'terminationGracePeriodSeconds: 60
+        "terminationGracePeriodSeconds: 60
   nodeSelector: {kubernetes.io/hostname: node-3}
   volumes:
   - {name: record, emptyDir: {}}
-  - {name: tls, secret: {secretName: secure-client-tls, optional: true}}
-  - {name: root, secret: {secretName: secure-root, optional: true}}'
+  - {name: tls, secret: {secretName: $cluster-client-tls, optional: true}}
+  - {name: root, secret: {secretName: $cluster-root, optional: true}}"
     kubectl wait --for=condition=Ready "pod/$record" --timeout="${timeout_seconds}s"
     eventually "the clients work" clients_are_ready "$record"
     # This name keeps the record available after its Pod is gone.
@@ -286,7 +293,7 @@ stop_clients() {
 }
 show_verdict() { cat "$work/$1.verdict" >&2; [ -z "${REPORT:-}" ] || { echo "## $1" && cat "$work/$1.verdict"; } >>"$REPORT"; }
 
-for part in ${PARTS:-lifecycle misconfiguration history charts gitops live-migration}; do
+for part in ${PARTS:-lifecycle misconfiguration history charts gitops cert-manager monitoring live-migration}; do
     # shellcheck source=/dev/null
     source "$here/nodes-$part.sh"
 done

@@ -1,0 +1,86 @@
+# Sourced by nodes.sh: cert-manager issues, renews and rotates a cluster's certificates under client load. Its
+# controllers run on the host, without its validating webhook.
+# shellcheck shell=bash disable=SC2154 # nodes.sh sets the variables.
+
+cert_manager_directory=$("$here/install-cert-manager.sh" | tail -n 1)
+issued_secrets=(issued-server-tls issued-client-tls)
+
+install_cert_manager_crds() {
+    kubectl apply --server-side -f "$cert_manager_directory/crds"
+    kubectl wait --for=condition=Established -f "$cert_manager_directory/crds" --timeout="${timeout_seconds}s"
+}
+step "cert-manager's CRDs are installed" install_cert_manager_crds
+"$cert_manager_directory/cert-manager" >"$CLUSTER_DIR/logs/cert-manager.log" 2>&1 &
+# shellcheck disable=SC2034 # nodes.sh stops it.
+cert_manager=$!
+
+secret_serial() { field secret "$1" '{.data.tls\.crt}' | base64 -d | openssl x509 -noout -serial; }
+presents_current_certificate() { local serial; serial=$(secret_serial issued-server-tls) && is "$serial" certificate_serial "$1"; }
+issued_incarnations() { for member in $(members issued); do incarnation "$member-0"; done; }
+# The members have loaded the current Secrets without a restart, and admit the operator and a new client.
+uses_current_certificates() {
+    local member
+    for member in $(members issued); do
+        eventually "$member presents the current certificate" presents_current_certificate "$member-0"
+    done
+    eventually "three members serve" settled issued 3
+    eventually "the certificates are ready" is True condition issued CertificatesReady
+    is word value issued secret
+    is "$(cat "$work/incarnations")" issued_incarnations || { echo "a member has restarted"; return 1; }
+}
+
+issue_certificates() {
+    kubectl apply -f - <<YAML
+{apiVersion: cert-manager.io/v1, kind: Issuer, metadata: {name: self-signed}, spec: {selfSigned: {}}}
+---
+{apiVersion: cert-manager.io/v1, kind: Certificate, metadata: {name: team-ca},
+ spec: {isCA: true, commonName: team-ca, secretName: team-ca, issuerRef: {name: self-signed}}}
+---
+{apiVersion: cert-manager.io/v1, kind: Issuer, metadata: {name: team-ca}, spec: {ca: {secretName: team-ca}}}
+---
+{apiVersion: metastore.io/v1alpha1, kind: MetaStoreCluster, metadata: {name: issued},
+ spec: {replicas: 3, storage: {size: 1Gi}, resources: $resources, deletion: {policy: Delete},
+        tls: {duration: 1h, client: {mode: Required, clientAuth: true}, issuer: {certManager: {issuerRef: {name: team-ca}}}}}}
+YAML
+    eventually "three members serve" settled issued 3
+    issued_incarnations >"$work/incarnations"
+    in_shell issued metastorectl put secret word
+    uses_current_certificates
+}
+step "cert-manager issues the certificates of a cluster" issue_certificates
+step "clients write and read with them" start_clients issued-clients https://issued:2379 \
+    -cacert=/tls/ca.crt -cert=/tls/tls.crt -key=/tls/tls.key
+
+# The first renewal may be overdue when the spec changes. The second is triggered by cert-manager's timer.
+is_renewed_twice() { [ "$(field certificate "$1" '{.status.revision}')" -ge 3 ]; }
+renew_certificates() {
+    local name
+    change issued 3 '{"spec":{"tls":{"renewBefore":"59m30s"}}}'
+    for name in "${issued_secrets[@]}"; do eventually "$name is renewed twice" is_renewed_twice "$name"; done
+    change issued 3 '{"spec":{"tls":{"renewBefore":"20m"}}}'
+    uses_current_certificates
+}
+during issued-clients "scheduled renewals" renew_certificates
+
+# reissue SECRET…
+reissue() {
+    local name
+    kubectl delete secret "$@"
+    for name in "$@"; do eventually "$name is reissued" secret_serial "$name"; done
+}
+rotate_keys() {
+    reissue "${issued_secrets[@]}"
+    uses_current_certificates
+}
+during issued-clients "new keys for deleted Secrets" rotate_keys
+# The clients still trust only the old CA, so this also shows that their connections stay open.
+rotate_ca() {
+    reissue team-ca
+    kubectl wait --for=condition=Ready issuer/team-ca --timeout="${timeout_seconds}s"
+    rotate_keys
+    is "$(field secret team-ca '{.data.tls\.crt}')" field secret issued-server-tls '{.data.ca\.crt}'
+}
+during issued-clients "a new CA" rotate_ca
+step "the clients' history is checked" stop_clients issued-clients
+show_verdict issued-clients
+kubectl delete msc issued --timeout="${timeout_seconds}s" >/dev/null
