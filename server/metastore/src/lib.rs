@@ -10,7 +10,7 @@ mod early_connections;
 mod endpoints;
 mod first_start;
 mod listeners;
-mod memory_budget;
+pub mod memory_budget;
 mod memory_lock;
 mod mirror;
 mod routes;

@@ -1,11 +1,13 @@
 //! The `metastore` binary.
 
+use std::ffi::{c_int, c_long};
 use std::io::{self, Write};
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
 
 use metastore_options::{Config, Parsed};
 use metastore_proxy::{grpc, tcp};
+use metastore_server::memory_budget::MemoryBudget;
 use metastore_server::run_error::RunError;
 use metastore_server::start;
 use metastore_telemetry::log;
@@ -50,6 +52,9 @@ fn main() -> ExitCode {
         notice.log();
     }
     config.log_effective();
+    if MemoryBudget::from_option(config.memory_budget_bytes).is_tight {
+        release_memory_eagerly();
+    }
     // The umask can only be read by setting it. The member changes it, but a restart must inherit the original.
     let inherited_umask = umask(Mode::empty());
     umask(inherited_umask);
@@ -93,6 +98,20 @@ fn exit(status: i32) -> ! {
     unsafe {
         libc::_exit(status)
     }
+}
+
+/// Makes the allocator return freed memory at once and in small pages, unless `MIMALLOC_PURGE_DELAY` is set.
+#[allow(unsafe_code)]
+fn release_memory_eagerly() {
+    // `mi_option_purge_delay` of mimalloc.h, which the crate does not export.
+    const PURGE_DELAY: c_int = 15;
+    unsafe extern "C" {
+        fn mi_option_set_default(option: c_int, value: c_long);
+    }
+    // SAFETY: it takes two integers and checks the first. The member has not started its threads yet.
+    unsafe { mi_option_set_default(PURGE_DELAY, 0) };
+    // A failure only costs memory.
+    let _ = rustix::thread::disable_transparent_huge_pages(true);
 }
 
 /// Raises the soft limit on open files to the hard limit, as Go programs do. Each client connection needs one.

@@ -8,10 +8,12 @@ const MEBIBYTE: u64 = 1 << 20;
 const DEFAULT_BYTES: u64 = 512 * MEBIBYTE;
 /// Below this, the buffers would not hold one large request.
 const BYTES_MIN: u64 = 64 * MEBIBYTE;
+/// Up to this budget, the allocator's spare memory can get a member killed.
+const TIGHT_BYTES_MAX: u64 = 256 * MEBIBYTE;
 
 /// The shares of the budget, in bytes. The rest is for requests in flight, the log, and the allocator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct MemoryBudget {
+pub struct MemoryBudget {
     /// RocksDB's memtables and block cache.
     pub engine: usize,
     /// The apply thread's cache of key metadata.
@@ -22,6 +24,8 @@ pub(crate) struct MemoryBudget {
     pub recent_events: usize,
     /// Events between the apply thread and the watch hub.
     pub watch_inbox: usize,
+    /// Whether the allocator should spend CPU time to save memory.
+    pub is_tight: bool,
 }
 
 impl MemoryBudget {
@@ -38,16 +42,20 @@ impl MemoryBudget {
 
     fn of(bytes: u64) -> Self {
         let bytes = bytes.max(BYTES_MIN);
+        let is_tight = bytes <= TIGHT_BYTES_MAX;
         let share =
             |divisor: u64, mebibytes_max: u64| (bytes / divisor).min(mebibytes_max * MEBIBYTE);
         let size = |bytes| usize::try_from(bytes).unwrap_or(usize::MAX);
         Self {
             // Beyond the default, only the caches benefit from more memory.
-            engine: size(share(4, 80) + bytes.saturating_sub(DEFAULT_BYTES) / 2),
+            engine: size(
+                share(if is_tight { 8 } else { 4 }, 80) + bytes.saturating_sub(DEFAULT_BYTES) / 2,
+            ),
             metadata_cache: size(share(32, 256)),
             deletions: size(share(32, 256)),
             recent_events: size(share(32, 16)),
             watch_inbox: size(share(8, 64)),
+            is_tight,
         }
     }
 }
