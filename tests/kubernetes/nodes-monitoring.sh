@@ -52,6 +52,8 @@ dashboard_has_data() {
 }
 
 monitored_clusters() {
+    # The queries below count the leaders and alerts of all clusters.
+    kubectl delete msc --all --timeout="${timeout_seconds}s"
     kubectl apply --server-side -f "$("$here/install-definitions.sh" | tail -n 1)"
     helm upgrade metastore-operator "$root/charts/metastore-operator" --namespace metastore-system --reuse-values --wait \
         --set monitoring.podMonitor=true,monitoring.prometheusRule=true,monitoring.labels.release=stack

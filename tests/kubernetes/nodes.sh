@@ -107,7 +107,7 @@ strict_namespace() {
 apiVersion: v1
 kind: ResourceQuota
 metadata: {name: strict}
-spec: {hard: {requests.cpu: "4", limits.cpu: "40", requests.memory: 4Gi, limits.memory: 20Gi, persistentvolumeclaims: "40", pods: "20"}}
+spec: {hard: {requests.cpu: "4", limits.cpu: "40", requests.memory: 4Gi, limits.memory: 20Gi, persistentvolumeclaims: "60", pods: "20"}}
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
