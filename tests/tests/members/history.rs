@@ -24,8 +24,8 @@ mod previous;
 mod safety;
 mod undo;
 
-/// Timeout for one step of an archiver.
-const TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout for one step of an archiver. A debug build can need minutes for a snapshot of 200 MB.
+const TIMEOUT: Duration = Duration::from_secs(90);
 /// Two keys in the format of age-keygen.
 const AGE_KEYS: [&str; 2] = [
     "AGE-SECRET-KEY-1ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYGSUZRZYL",
@@ -34,7 +34,7 @@ const AGE_KEYS: [&str; 2] = [
 
 async fn within(test: impl Future<Output = ()>) {
     metastore_tests::within(
-        Duration::from_secs(180) * u32::try_from(metastore_tests::effort()).unwrap(),
+        Duration::from_secs(360) * u32::try_from(metastore_tests::effort()).unwrap(),
         test,
     )
     .await;

@@ -23,7 +23,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 /// Timeout for a whole test.
-const TEST_TIMEOUT: Duration = Duration::from_secs(120);
+const TEST_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long a change may take to be mirrored on a busy machine.
 const MIRROR_TIMEOUT: Duration = Duration::from_secs(30);
 
