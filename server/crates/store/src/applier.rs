@@ -402,8 +402,13 @@ impl Applier {
     /// Readers switch to the new counts atomically. The rows are written with the next batch; after a crash before
     /// then, the rebuild is repeated.
     pub(crate) fn rebuild_key_counts(&mut self) -> Result<(), EngineError> {
-        // Only this thread writes keys, so the engine holds those of the published revision.
-        let counted = count_keys(&self.shared.engine, self.shared.revision())?;
+        // Only this thread writes keys, so the engine holds those of the published revision, less the spilled ones.
+        let mut counted = count_keys(&self.shared.engine, self.shared.revision())?;
+        spill::scan(&*self.shared.engine, self.shared.revision(), i64::MAX, |key, _, _| {
+            let (fence, count) = counted.block_of(&key);
+            counted.set(fence.clone(), count + 1);
+            Ok(())
+        })?;
         let changes = self.shared.counts.read().changes_to(&counted);
         if !changes.is_empty() {
             self.store_blocks(&changes);

@@ -12,7 +12,6 @@ use metastore_revision_model::{KeyRange, RangeEnd, RecordError};
 
 use crate::engine::{Direction, EngineError, RowParts, SharedEngine};
 use crate::key_changes::KeyChanges;
-use crate::spill;
 
 /// Live keys in a block after a split. Small enough that the two partial scans of a count cost
 /// little more than their seeks, large enough that a million keys need 8000 blocks (600 KB).
@@ -173,7 +172,8 @@ impl KeyCounts {
             .collect()
     }
 
-    fn block_of(&self, key: &Bytes) -> (&Bytes, u64) {
+    /// The fence and the count of the block that contains a key.
+    pub fn block_of(&self, key: &Bytes) -> (&Bytes, u64) {
         let (fence, count) = self
             .blocks
             .range((Bound::Unbounded, Bound::Included(key.clone())))
@@ -212,7 +212,7 @@ impl KeyCounts {
     }
 }
 
-/// Builds the counts by scanning the engine, whose last commit must be at `revision`.
+/// Builds the counts by scanning the engine, which must be at `revision`.
 pub(crate) fn count_keys(engine: &SharedEngine, revision: i64) -> Result<KeyCounts, EngineError> {
     let mut counts = KeyCounts::new(revision);
     let mut fence = Bytes::new();
@@ -232,11 +232,6 @@ pub(crate) fn count_keys(engine: &SharedEngine, revision: i64) -> Result<KeyCoun
         },
     )?;
     counts.set(fence, in_block);
-    spill::scan(&**engine, revision, i64::MAX, |key, _, _| {
-        let (fence, count) = counts.block_of(&key);
-        counts.set(fence.clone(), count + 1);
-        Ok(())
-    })?;
     Ok(counts)
 }
 
