@@ -160,7 +160,10 @@ fn copy(from: &Path, to: &Path) {
 
 fn scrub(member: &Member) -> Output {
     let mut command = Command::new(binaries::metastorectl());
-    command.args(["--endpoints", &member.endpoint(), "scrub"]).output().unwrap()
+    command
+        .args(["--endpoints", &member.endpoint(), "--command-timeout=60s", "scrub"])
+        .output()
+        .unwrap()
 }
 
 /// Makes a system call on these files fail with `EIO`, from when strace has attached until the returned process exits.
