@@ -389,7 +389,7 @@ async fn restore(settings: &AgentSettings) -> anyhow::Result<String> {
         source.artifact = artifact;
     }
     let report = download(&source, &file).await?;
-    // Nobody has chosen this backup, and the store does not record whether it passed its verification.
+    // This backup was selected automatically, and the store does not record whether it passed verification.
     if settings.latest_or_empty {
         let verified = restore_and_compare(settings, &file, &report).await;
         verified.with_context(|| format!("the latest backup, {}, is unusable", source.artifact))?;
