@@ -25,7 +25,7 @@ use rand::{Rng, SeedableRng};
 /// Timeout for a whole test.
 const TEST_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long a change may take to be mirrored on a busy machine.
-const MIRROR_TIMEOUT: Duration = Duration::from_secs(30);
+const MIRROR_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns a metastorectl command under `timeout`, because a test that is blocked on it cannot be cancelled.
 fn ctl_command() -> Command {
@@ -353,15 +353,22 @@ async fn a_revision_too_large_to_replicate_stalls_the_mirror() {
         let etcd = source.client();
         let cluster = mirror_of(&source).await;
         let name = "n".repeat(KEY_BYTES);
+        // With such keys, etcd can exceed its request timeout. Both requests are idempotent, so retry.
         for number in 0..KEYS {
-            etcd.put(format!("key{number}{name}"), "").await.unwrap();
+            eventually("the key is written", MIRROR_TIMEOUT, || async {
+                etcd.put(format!("key{number}{name}"), "").await.map_err(|error| error.to_string())
+            })
+            .await;
         }
         let delete = pb::DeleteRangeRequest {
             key: "key".into(),
             range_end: "kez".into(),
             ..Default::default()
         };
-        etcd.kv.clone().delete_range(delete).await.unwrap();
+        eventually("the keys are deleted", MIRROR_TIMEOUT, || async {
+            etcd.kv.clone().delete_range(delete.clone()).await.map_err(|error| error.to_string())
+        })
+        .await;
         let mirror = cluster.members[0].client();
         faults::assert_rejects_writes(&mirror, &etcd, "above the peer message limit").await;
     })

@@ -227,7 +227,7 @@ async fn time_to_live_never_reports_a_missing_lease_after_an_election() {
 
 /// Writes `keys` keys attached to a lease. The member needs a raised `--max-txn-ops`.
 async fn put_many(client: &Client, keys: usize, lease: i64) {
-    const KEYS_PER_TXN: usize = 5000;
+    const KEYS_PER_TXN: usize = 1000;
     for first in (0..keys).step_by(KEYS_PER_TXN) {
         let puts = (first..keys.min(first + KEYS_PER_TXN)).map(|number| {
             let put = pb::PutRequest {

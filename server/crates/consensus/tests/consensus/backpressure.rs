@@ -10,7 +10,8 @@ use metastore_raft_log::{Disk, DiskFile, DiskLock, LogIdentity, LogOptions, Raft
 use parking_lot::{Condvar, Mutex};
 
 use super::cluster::{
-    CLUSTER, Cluster, SLOW, TIMEOUT, eventually, start_member_with, test_options, with_timeout,
+    CLUSTER, Cluster, SLOW, TIMEOUT, eventually, stable_options, start_member_with, test_options,
+    with_timeout,
 };
 
 /// The log's fatal queue limit.
@@ -185,7 +186,7 @@ async fn a_follower_with_a_blocked_disk_does_not_block_writes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn calls_above_the_concurrency_limit_are_queued() {
-    let cluster = Cluster::of(2, test_options()).await;
+    let cluster = Cluster::of(2, stable_options()).await;
     let bodies: Vec<[u8; 4]> = (0..5000_u32).map(u32::to_be_bytes).collect();
     let responses = bodies.iter().map(|body| {
         let body = bytes::Bytes::copy_from_slice(body);

@@ -167,6 +167,11 @@ pub fn test_options() -> ConsensusOptions {
     }
 }
 
+/// For tests that saturate a member, and cannot tolerate an election or a reconnect.
+pub fn stable_options() -> ConsensusOptions {
+    ConsensusOptions { election_timeout: Duration::from_secs(5), ..test_options() }
+}
+
 impl Cluster {
     /// Creates an empty cluster.
     pub fn new(options: ConsensusOptions) -> Self {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use metastore_consensus::{PeerError, ProposeError, TransferError};
 
 use super::cluster::{
-    Cluster, ECHO, FORWARD, HANG, TIMEOUT, eventually, test_options, with_timeout,
+    Cluster, ECHO, FORWARD, HANG, TIMEOUT, eventually, stable_options, test_options, with_timeout,
 };
 
 #[tokio::test(flavor = "multi_thread")]
@@ -103,7 +103,7 @@ async fn application_calls_are_pipelined_and_time_out() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_oversized_command_is_replicated() {
-    let cluster = Cluster::of(3, test_options()).await;
+    let cluster = Cluster::of(3, stable_options()).await;
     let large = vec![b'x'; 5 * 1024 * 1024];
     cluster.propose(large.clone()).await;
     cluster.propose("small").await;
