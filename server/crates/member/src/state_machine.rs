@@ -388,11 +388,14 @@ impl state_machine::StateMachine for StateMachine {
         applied: AppliedState,
     ) -> Result<(), StateMachineError> {
         let started = Instant::now();
+        let index = applied.position.map(|position| tracing::field::display(position.index));
+        tracing::info!("incoming-leader-snapshot-index" = index, "applying snapshot");
         METRICS.snapshot_apply_in_progress.set(1);
         let result = self.install(directory);
         METRICS.snapshot_apply_in_progress.set(0);
         result.map_err(|error| self.failed(&error))?;
         METRICS.received_snapshot_install.observe(started.elapsed().as_secs_f64());
+        tracing::info!("incoming-leader-snapshot-index" = index, "applied snapshot");
         let installed = self.applied();
         assert!(
             installed.position == applied.position,

@@ -216,7 +216,10 @@ async fn assert_rows_heal(mut cluster: Cluster, rows: &[Row]) {
         load.progress(5, what).await;
         assert_heals(member, what).await;
         let repaired = member.metric("metastore_storage_repairs_total") - repairs;
-        assert_eq!(repaired, f64::from(u8::from(*needs_repair)), "{what}");
+        // After a slow restart, a snapshot can replace the store before its corrupt block is read.
+        if repaired > 0.0 || !member.log().contains("applied snapshot") {
+            assert_eq!(repaired, f64::from(u8::from(*needs_repair)), "{what}");
+        }
     }
     // Reported, not asserted: it depends on the machine.
     let history = load.stop_and_check().await;
@@ -296,6 +299,25 @@ async fn a_damaged_store_heals() {
             }),
         ];
         assert_rows_heal(filled_cluster(SHORT_LOG).await, rows).await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_snapshot_replaces_undetected_corruption_on_a_lagging_member() {
+    within(async {
+        let mut cluster = filled_cluster(&[SHORT_LOG, &[NO_HASHING]].concat()).await;
+        cluster.members[0].terminate().await;
+        flip_cold(&cluster.members[0].data_dir().join("member/store"));
+        let load = Load::start(cluster.endpoints()[1..].to_vec(), LoadOptions::default());
+        load.progress(300, "the log is purged").await;
+        load.stop_and_check().await;
+        let member = &mut cluster.members[0];
+        member.respawn();
+        wait_for_log(member, "applied snapshot").await;
+        assert_heals(member, "by a snapshot").await;
+        assert_eq!(member.metric("metastore_storage_repairs_total"), 0.0);
+        assert!(scrub(member).status.success());
     })
     .await;
 }

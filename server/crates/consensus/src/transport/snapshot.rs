@@ -75,6 +75,7 @@ pub(crate) async fn send(
         })
         .map_err(unreachable)?;
     sending.succeed();
+    tracing::info!("remote-peer-id" = format_args!("{:x}", link.member), "sent database snapshot");
     link.rejected_snapshots.store(0, Ordering::Relaxed);
     link.dialer.counters.snapshots_sent.fetch_add(1, Ordering::Relaxed);
     Ok(SnapshotResponse::new(receiver_vote))
