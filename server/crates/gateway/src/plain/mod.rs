@@ -232,7 +232,7 @@ mod tests {
     #[derive(Clone)]
     struct SlowMember;
 
-    impl LocalService for SlowMember {
+    impl Callee for SlowMember {
         fn handle(
             &self,
             request: Request<RequestBody>,
