@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/anishathalye/porcupine"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
@@ -124,7 +125,9 @@ func run(t *testing.T, requests traffic.Traffic, profile traffic.Profile, inject
 	config := validate.Config{ExpectRevisionUnique: requests.ExpectUniqueRevision()}
 	result := validate.ValidateAndReturnVisualize(logger, config, reports, history, linearizationTimeout)
 	if !assert.NoError(t, result.Error()) && result.Linearization.Status == validate.Failure {
-		assert.NoError(t, result.Linearization.Visualize(logger, filepath.Join(resultDirectory, filepath.Base(t.Name())+".html")))
+		// etcd's Visualize skips histories that failed.
+		path := filepath.Join(resultDirectory, filepath.Base(t.Name())+".html")
+		assert.NoError(t, porcupine.VisualizePath(result.Linearization.Model, result.Linearization.Info, path))
 	}
 	// A validator that did not run reports no error.
 	assert.Equal(t, validate.Success, result.Watch.Status)
