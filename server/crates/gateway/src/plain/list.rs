@@ -95,7 +95,7 @@ impl<S: Callee> Exchange<S> {
         if prefix.is_empty() {
             return Err(Problem::bad_request("a non-empty prefix is required"));
         }
-        if !Conditions::parse(&self.parts.headers)?.is_empty() {
+        if !Conditions::read(&self.parts.headers)?.is_empty() {
             return Err(Problem::bad_request(
                 "If-Match and If-None-Match only apply to a single key",
             ));

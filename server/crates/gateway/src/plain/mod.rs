@@ -251,7 +251,7 @@ mod tests {
     async fn a_put_with_an_unknown_outcome_keeps_its_lease() {
         let api =
             PlainApi::new(SlowMember, Limits { receive_bytes_max: 99, request_bytes_max: 99 });
-        let body = metastore_grpc::in_process::streamed(futures::stream::empty());
+        let body = metastore_grpc::in_process::streamed(futures::stream::empty()).into();
         let request = Request::put("/kv/key?ttl=60").body(body).expect("a valid request");
         assert_eq!(api.call(request).await.status(), StatusCode::SERVICE_UNAVAILABLE);
     }
