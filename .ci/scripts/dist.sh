@@ -36,7 +36,7 @@ if [ -z "${BIN_DIR:-}" ]; then
         export RUSTFLAGS="${RUSTFLAGS:-} --remap-path-prefix=$mapping" CFLAGS="${CFLAGS:-} -ffile-prefix-map=$mapping"
     done
     say "building $METASTORE_GIT_SHA"
-    # It embeds SOURCE_DATE_EPOCH, and cargo does not notice that this has changed.
+    # The age crate embeds SOURCE_DATE_EPOCH, and cargo does not notice that this has changed.
     cargo clean --release --package age
     # The packages have no debug information.
     CARGO_PROFILE_RELEASE_DEBUG=false cargo build --release --locked --bins "${packages[@]}"
@@ -118,7 +118,7 @@ printf 'metastore (%s-1) stable; urgency=medium\n\n  * Upstream release.\n\n -- 
 make --directory "$tree" --file debian/rules binary DEB_RULES_REQUIRES_ROOT=no >/dev/null
 mv "$work"/*.deb "$target/dist/"
 
-# They are the same for all architectures, so only one architecture builds them.
+# The charts are the same for all architectures, so only one architecture builds them.
 if [ "$(dpkg --print-architecture)" = amd64 ]; then
     say "packaging the charts"
     helm=$(tests/kubernetes/install.sh --helm | tail -n 1)/helm

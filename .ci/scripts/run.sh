@@ -137,7 +137,7 @@ check_members() {
     done
 }
 
-# The log, not a health check: another server may be listening on the port.
+# Poll the log, not a health check: another server may be listening on the port.
 SECONDS=0
 until [ -z "$(grep -L 'ready to serve client requests' "${logs[@]}")" ]; do
     check_members

@@ -109,7 +109,7 @@ pub struct HashKv {
 ///
 /// # Errors
 ///
-/// Fails on invalid settings, or if the member, the store or a tool fails. The error becomes the termination message.
+/// Fails on invalid settings, or if the member, the store or a tool fails. Exit non-zero to fail the container.
 pub async fn run(command: AgentCommand) -> anyhow::Result<()> {
     let outcome = run_command(command).await;
     let message = match &outcome {
@@ -176,7 +176,7 @@ async fn backup(settings: &AgentSettings) -> anyhow::Result<BackupReport> {
     let created_at = Some(Timestamp::now());
     download_snapshot(&client, &file, SNAPSHOT_IDLE_TIMEOUT).await?;
     let status: SnapshotStatus =
-        run_utility(&["snapshot", "status", &text(&file)?, "--write-out=json"])
+        run_utility(&["snapshot", "status", &path_string(&file)?, "--write-out=json"])
             .await
             .and_then(|output| Ok(serde_json::from_str(&output)?))
             .context("failed to read the snapshot")?;
@@ -207,7 +207,7 @@ async fn connect(settings: &AgentSettings) -> anyhow::Result<MemberClient> {
     let tls = match &settings.tls_directory {
         None => None,
         Some(dir) => Some(TlsFiles {
-            authority: std::fs::read(dir.join("ca.crt"))?,
+            ca: std::fs::read(dir.join("ca.crt"))?,
             certificate: std::fs::read(dir.join("tls.crt"))?,
             key: std::fs::read(dir.join("tls.key"))?,
         }),
@@ -228,7 +228,7 @@ async fn connect(settings: &AgentSettings) -> anyhow::Result<MemberClient> {
 /// Waits until the member responds, even with a rejection. CNI plugins take a while to apply policies to a new Pod.
 ///
 /// # Errors
-/// Returns the last [`CallError`] if the member is still unreachable after the timeout.
+/// Returns the last [`CallError`] if the member is still unreachable after the timeout. Fail the Job.
 pub async fn wait_until_reachable(client: &MemberClient) -> Result<(), CallError> {
     let started = tokio::time::Instant::now();
     loop {
@@ -243,7 +243,7 @@ pub async fn wait_until_reachable(client: &MemberClient) -> Result<(), CallError
 /// Streams a snapshot to a file. The server appends a checksum, which `metastoreutl` verifies later.
 ///
 /// # Errors
-/// Fails if the stream stalls, breaks or is empty, or if the file cannot be written.
+/// Fails if the stream stalls, breaks or is empty, or if the file cannot be written. Discard the file and retry.
 pub async fn download_snapshot(
     client: &MemberClient,
     path: &Path,
@@ -307,9 +307,15 @@ async fn restore_and_compare(
     let started = Instant::now();
     let target = settings.scratch_directory.join("restored");
     let _ = std::fs::remove_dir_all(&target);
-    run_utility(&["snapshot", "restore", &text(file)?, "--data-dir", &text(&target)?])
-        .await
-        .context("failed to restore the artifact")?;
+    run_utility(&[
+        "snapshot",
+        "restore",
+        &path_string(file)?,
+        "--data-dir",
+        &path_string(&target)?,
+    ])
+    .await
+    .context("failed to restore the artifact")?;
     let restore_seconds = i64::try_from(started.elapsed().as_secs()).unwrap_or(i64::MAX);
     // etcdutl expects the database file, whereas metastoreutl expects the data directory.
     let etcd_db_file = target.join("member").join("snap").join("db");
@@ -319,9 +325,14 @@ async fn restore_and_compare(
         None => "restored; there was no hash of the live data to compare with".to_owned(),
         Some(expected) => {
             // Hash the restored data, not the snapshot file.
-            let output =
-                run_utility(&["hashkv", &text(data)?, "--rev", &revision, "--write-out=json"])
-                    .await?;
+            let output = run_utility(&[
+                "hashkv",
+                &path_string(data)?,
+                "--rev",
+                &revision,
+                "--write-out=json",
+            ])
+            .await?;
             compare(report, expected, &serde_json::from_str(&output)?)?
         }
     };
@@ -398,7 +409,7 @@ async fn restore(settings: &AgentSettings) -> anyhow::Result<String> {
     let bump = settings.bump_revision.max(settings.min_revision - report.revision);
     let bump_text = bump.to_string();
     let (file_text, partial_text, token) =
-        (text(&file)?, text(&partial)?, read("initial-cluster-token")?);
+        (path_string(&file)?, path_string(&partial)?, read("initial-cluster-token")?);
     let mut arguments = vec![
         "snapshot",
         "restore",
@@ -416,7 +427,7 @@ async fn restore(settings: &AgentSettings) -> anyhow::Result<String> {
     ];
     // Keep the backup's users, but give root this cluster's password, since the old one may be lost.
     let password_file = settings.scratch_directory.join("password");
-    let password_flag = format!("--root-password-file={}", text(&password_file)?);
+    let password_flag = format!("--root-password-file={}", path_string(&password_file)?);
     match std::env::var("METASTORE_ROOT_PASSWORD") {
         Ok(password) => {
             write_secret(&password_file, &password)?;
@@ -441,7 +452,7 @@ async fn restore(settings: &AgentSettings) -> anyhow::Result<String> {
 /// `source`, so they come first. `None` means that the cluster may start empty.
 ///
 /// # Errors
-/// Fails if the store is unreadable, or if it has a history archive but no backup.
+/// Fails if the store is unreadable, or if it has a history archive but no backup. Do not start an empty cluster.
 pub async fn bootstrap_artifact(
     store: &dyn ObjectStore,
     own_directory: &str,
@@ -497,7 +508,7 @@ fn write_secret(path: &Path, text: &str) -> std::io::Result<()> {
     options.open(path)?.write_all(text.as_bytes())
 }
 
-fn text(path: &Path) -> anyhow::Result<String> {
+fn path_string(path: &Path) -> anyhow::Result<String> {
     let text = path.to_str().ok_or_else(|| anyhow!("{} is not valid UTF-8", path.display()))?;
     Ok(text.to_owned())
 }

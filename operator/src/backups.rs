@@ -98,14 +98,17 @@ async fn reconcile_task(
     if !context.leadership.is_held() {
         return Ok(Requeue::requeue(WAIT_INTERVAL));
     }
-    Ok(task_pass(&task, &context).await?)
+    Ok(reconcile_task_once(&task, &context).await?)
 }
 
 /// Reports why a task is pending, finishes a recreated task, and deletes an expired one.
 ///
 /// # Errors
 /// Fails if a Kubernetes API request fails. The controller retries.
-pub async fn task_pass(task: &MetaStoreTask, context: &Context) -> anyhow::Result<Requeue> {
+pub async fn reconcile_task_once(
+    task: &MetaStoreTask,
+    context: &Context,
+) -> anyhow::Result<Requeue> {
     let namespace = task.namespace().unwrap_or_default();
     let api: Api<MetaStoreTask> = Api::namespaced(context.client.clone(), &namespace);
     let clusters: Api<MetaStoreCluster> = Api::namespaced(context.client.clone(), &namespace);
@@ -123,7 +126,7 @@ pub async fn task_pass(task: &MetaStoreTask, context: &Context) -> anyhow::Resul
         }
         return Ok(Requeue::requeue(Duration::from_secs(60)));
     };
-    if task.spec.is_kept() {
+    if task.spec.is_exempt_from_ttl() {
         return Ok(Requeue::await_change());
     }
     let age = Timestamp::now().duration_since(finished.0).as_secs();
@@ -144,14 +147,17 @@ async fn reconcile_backup(
     if !context.leadership.is_held() {
         return Ok(Requeue::requeue(WAIT_INTERVAL));
     }
-    Ok(backup_pass(&backup, &context).await?)
+    Ok(reconcile_backup_once(&backup, &context).await?)
 }
 
 /// Observes a backup and takes the next step.
 ///
 /// # Errors
 /// Fails if a Kubernetes API request fails. The controller retries.
-pub async fn backup_pass(backup: &MetaStoreBackup, context: &Context) -> anyhow::Result<Requeue> {
+pub async fn reconcile_backup_once(
+    backup: &MetaStoreBackup,
+    context: &Context,
+) -> anyhow::Result<Requeue> {
     // Keep the artifact: deleting a namespace or the CRD deletes every backup object.
     if backup.metadata.deletion_timestamp.is_some() {
         return Ok(Requeue::await_change());
@@ -206,7 +212,7 @@ pub async fn backup_pass(backup: &MetaStoreBackup, context: &Context) -> anyhow:
             ignore_missing(api.delete(&observed.name, &parameters).await)?;
             None
         }
-        BackupAction::Start { purpose, artifact, member } => {
+        BackupAction::StartJob { purpose, artifact, member } => {
             let cluster_uid = cluster.as_ref().map(uid_of).unwrap_or_default();
             let cluster = spec.as_ref().map(|spec| Cluster {
                 name: &backup.spec.cluster_ref.name,
@@ -231,7 +237,7 @@ pub async fn backup_pass(backup: &MetaStoreBackup, context: &Context) -> anyhow:
                 pods: &pods,
                 platform: &context.platform,
             };
-            let artifact = RestoreSource::of_artifact(backup.spec.store.clone(), artifact);
+            let artifact = RestoreSource::from_artifact(backup.spec.store.clone(), artifact);
             let job = job_name(&observed.name, *purpose);
             let job = match (purpose, &cluster) {
                 (JobPurpose::Backup, Some(cluster)) => {
@@ -304,14 +310,14 @@ async fn reconcile_schedule(
     if !context.leadership.is_held() {
         return Ok(Requeue::requeue(WAIT_INTERVAL));
     }
-    Ok(schedule_pass(&schedule, &context).await?)
+    Ok(reconcile_schedule_once(&schedule, &context).await?)
 }
 
 /// Observes a schedule, creates a backup if one is due, and expires old ones.
 ///
 /// # Errors
 /// Fails if a Kubernetes API request fails. The controller retries.
-pub async fn schedule_pass(
+pub async fn reconcile_schedule_once(
     schedule: &MetaStoreBackupSchedule,
     context: &Context,
 ) -> anyhow::Result<Requeue> {
@@ -409,7 +415,7 @@ fn scheduled_backup(backup: &MetaStoreBackup) -> ScheduledBackup {
             name: backup.name_any(),
             taken_at: taken_at.or(created_at).unwrap_or(Timestamp::UNIX_EPOCH),
             is_complete: is_stored && !has_condition(conditions::VERIFIED, "False"),
-            is_unconfirmed: is_stored && has_condition(conditions::VERIFIED, "False"),
+            has_failed_verification: is_stored && has_condition(conditions::VERIFIED, "False"),
             is_verified: has_condition(conditions::VERIFIED, "True"),
             cluster_id: status.cluster_id.clone().unwrap_or_default(),
         },

@@ -14,7 +14,7 @@ use crate::waiting::{detailed_waiting_reason, is_setup_reason, last_warning};
 /// as running until it is garbage-collected.
 ///
 /// # Errors
-/// Returns the `kube::Error` if the Job or its Pods cannot be read. A missing Job is not an error.
+/// Returns the `kube::Error` if the Job or its Pods cannot be read; retry later. A missing Job is not an error.
 pub async fn job_state(
     client: &Client,
     namespace: &str,
@@ -104,9 +104,9 @@ fn is_held_by_sidecar(pod: &Pod, has_succeeded: bool) -> bool {
     termination.is_some_and(|termination| (termination.exit_code == 0) == has_succeeded)
 }
 
-fn last_message(pods: &[Pod], of_success: bool) -> Option<String> {
+fn last_message(pods: &[Pod], succeeded: bool) -> Option<String> {
     let terminations = pods.iter().filter_map(agent_termination);
-    let matching = terminations.filter(|termination| (termination.exit_code == 0) == of_success);
+    let matching = terminations.filter(|termination| (termination.exit_code == 0) == succeeded);
     let messages = matching.filter_map(|termination| {
         let finished_at = termination.finished_at.as_ref().map(|time| time.0);
         Some((finished_at, termination.message.clone()?))

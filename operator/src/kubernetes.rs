@@ -18,31 +18,16 @@ use sha2::{Digest, Sha256};
 
 /// Annotation with the hash of the object as last applied.
 const APPLIED_ANNOTATION: &str = "metastore.io/applied-hash";
-/// Plurals of the kinds that the operator writes.
-const PLURALS: &[(&str, &str)] = &[
-    ("ServiceAccount", "serviceaccounts"),
-    ("Service", "services"),
-    ("ConfigMap", "configmaps"),
-    ("Secret", "secrets"),
-    ("PersistentVolumeClaim", "persistentvolumeclaims"),
-    ("StatefulSet", "statefulsets"),
-    ("PodDisruptionBudget", "poddisruptionbudgets"),
-    ("NetworkPolicy", "networkpolicies"),
-    ("Job", "jobs"),
-    ("Certificate", "certificates"),
-    ("PodMonitor", "podmonitors"),
-    ("MetaStoreBackup", "metastorebackups"),
-];
 
 /// Returns the dynamic API for an object's kind and namespace.
 fn api_of(client: &Client, object: &Value) -> Api<DynamicObject> {
     let text = |path: &str| object.pointer(path).and_then(Value::as_str).unwrap_or_default();
     let (group, version) = text("/apiVersion").split_once('/').unwrap_or(("", text("/apiVersion")));
     let kind = text("/kind");
-    let plural = PLURALS
-        .iter()
-        .find(|(known, _)| *known == kind)
-        .map_or_else(|| format!("{}s", kind.to_lowercase()), |(_, plural)| (*plural).to_owned());
+    let plural = match kind {
+        "NetworkPolicy" => "networkpolicies".to_owned(),
+        _ => format!("{}s", kind.to_lowercase()),
+    };
     let resource =
         ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk(group, version, kind), &plural);
     Api::namespaced_with(client.clone(), text("/metadata/namespace"), &resource)
@@ -53,7 +38,7 @@ fn name_of(object: &Value) -> &str {
 }
 
 /// Formats an object as `Kind/name`.
-pub(crate) fn title(object: &Value) -> String {
+pub(crate) fn display_name(object: &Value) -> String {
     format!("{}/{}", object["kind"].as_str().unwrap_or_default(), name_of(object))
 }
 
@@ -97,7 +82,7 @@ pub(crate) enum ObjectState {
     /// Every field has the desired value.
     UpToDate,
     /// Ours, but out of date.
-    Different,
+    Drifted,
     /// Created by someone else. We must not adopt it.
     Foreign,
 }
@@ -130,13 +115,13 @@ pub(crate) async fn find(client: &Client, desired: &Value) -> kube::Result<Objec
     } else if is_up_to_date(&live, desired) {
         ObjectState::UpToDate
     } else {
-        ObjectState::Different
+        ObjectState::Drifted
     })
 }
 
 /// Annotates the object with its hash. Dropping a field changes the hash, which triggers the apply that removes the
 /// field from the live object.
-pub(crate) fn with_hash(mut object: Value) -> Value {
+pub(crate) fn with_applied_hash(mut object: Value) -> Value {
     object["metadata"]["annotations"][APPLIED_ANNOTATION] = hash_of(&object).into();
     object
 }
@@ -147,7 +132,7 @@ pub(crate) fn hash_of(value: &Value) -> String {
     digest.iter().take(8).map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Whether `live` matches an object built by [`with_hash`]. Pod templates are compared by hash only, because the API
+/// Whether `live` matches the result of [`with_applied_hash`]. Pod templates are compared by hash only: the API
 /// server normalizes quantities and drops empty lists.
 pub(crate) fn is_up_to_date(live: &Value, desired: &Value) -> bool {
     let mut desired = desired.clone();
@@ -293,7 +278,7 @@ pub(crate) fn uid_of<K: Resource>(object: &K) -> String {
 /// Creates a client whose requests time out. Not suitable for watches.
 ///
 /// # Errors
-/// Returns the `kube::Error` if the configuration is invalid.
+/// Returns the `kube::Error` if the configuration is invalid. Treat it as fatal.
 pub fn client_with_timeout(config: &Config, timeout: Duration) -> kube::Result<Client> {
     let mut config = config.clone();
     config.connect_timeout = Some(timeout);

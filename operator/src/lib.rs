@@ -39,7 +39,7 @@ pub mod testing {
         HashKv, SNAPSHOT_IDLE_TIMEOUT, bootstrap_artifact, compare, download_snapshot,
         wait_until_reachable,
     };
-    pub use crate::backups::{backup_pass, schedule_pass, task_pass};
+    pub use crate::backups::{reconcile_backup_once, reconcile_schedule_once, reconcile_task_once};
     pub use crate::certificates::{
         CertificateAuthority, Leaf, RotationStep, new_ca, renew_before, secret_object, sign,
     };

@@ -61,7 +61,7 @@ pub fn init_log(format: LogFormat) {
 /// # Errors
 ///
 /// Fails if the Kubernetes API is unreachable, the CRDs are missing or outdated, or the listen address cannot be
-/// bound.
+/// bound. All are fatal: log the error and exit.
 pub async fn run(settings: &Settings) -> anyhow::Result<()> {
     let config = Config::infer().await.context(
         "cannot reach the Kubernetes API: there is neither a kubeconfig nor a service account",
@@ -124,7 +124,7 @@ pub async fn run(settings: &Settings) -> anyhow::Result<()> {
 /// Creates the state shared by all controllers. `client_port` is the members' client port.
 ///
 /// # Errors
-/// Fails if the metrics cannot be registered.
+/// Fails if the metrics cannot be registered. This is a bug: treat it as fatal.
 pub async fn make_context(
     settings: &Settings,
     client: Client,
@@ -173,7 +173,7 @@ fn identity(settings: &Settings) -> String {
 /// Checks the CRDs at startup, to give one clear error instead of endless watch failures.
 ///
 /// # Errors
-/// Fails if the CRDs are missing or outdated, or if the API server is unreachable.
+/// Fails if the CRDs are missing or outdated (install them), or if the API server is unreachable (retry).
 pub async fn check_crds(namespaces: &[String], client: &Client) -> anyhow::Result<()> {
     if namespaces.is_empty() {
         require_crds(client, None).await?;
@@ -291,7 +291,7 @@ async fn report_leadership(context: Arc<Context>) {
 /// Binds a listener. `0.0.0.0` is bound dual-stack if the host supports IPv6.
 ///
 /// # Errors
-/// Returns the I/O error from `bind`, for example if the address is in use.
+/// Returns the I/O error from `bind`, for example if the address is in use. Treat it as fatal.
 pub async fn listen(address: SocketAddr) -> std::io::Result<tokio::net::TcpListener> {
     use tokio::net::TcpListener;
     if address.ip() == IpAddr::V4(Ipv4Addr::UNSPECIFIED)
@@ -391,7 +391,7 @@ fn clusters_controller(
 ///
 /// # Errors
 ///
-/// Fails if the Kubernetes API is unreachable, the cluster does not exist, or the patched spec is invalid.
+/// Fails if the API server is unreachable (retry), or if the cluster is missing or the patch invalid (fix the input).
 pub async fn plan(
     client: Client,
     settings: &Settings,
@@ -422,7 +422,7 @@ pub async fn plan(
     let decision = decide(&effective.spec, &observed.observation, now);
     println!("Next: {} ({}).", decision.action, decision.why);
     // This is the first action after most changes and says little, so show the next one too.
-    if decision.action == Action::ApplyStaticObjects {
+    if decision.action == Action::ApplySharedObjects {
         observed.observation.stale_objects.clear();
         let later = decide(&effective.spec, &observed.observation, now);
         println!("Then: {} ({}).", later.action, later.why);

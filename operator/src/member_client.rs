@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
-use metastore_certificates::{Authorities, certified_key, client_config};
+use metastore_certificates::{TrustStore, certified_key, client_config};
 use metastore_operator_api::{CutoverTask, MirrorPhase, MirrorStatus, names};
 use metastore_operator_core::{Alarm, AlarmKind, ListedMember, ProbeResponse, StorageState};
 use metastore_proto::etcdserverpb::auth_client::AuthClient;
@@ -74,7 +74,7 @@ fn storage_state(errors: &[String]) -> StorageState {
 #[derive(Clone, Debug)]
 pub struct TlsFiles {
     /// CA bundle, in PEM format.
-    pub(crate) authority: Vec<u8>,
+    pub(crate) ca: Vec<u8>,
     /// Client certificate, in PEM format.
     pub(crate) certificate: Vec<u8>,
     /// Private key, in PEM format.
@@ -83,7 +83,7 @@ pub struct TlsFiles {
 
 impl TlsFiles {
     fn connector(&self) -> anyhow::Result<TlsConnector> {
-        let authorities = Authorities::read(&self.authority)?;
+        let authorities = TrustStore::from_pem(&self.ca)?;
         let client_key = certified_key(&self.certificate, &self.key)?;
         let config = client_config(authorities, client_key)?;
         Ok(TlsConnector::from(Arc::new(config)))
@@ -109,7 +109,7 @@ impl MemberClient {
     /// Creates a client that connects lazily. The server certificate must be valid for `host`.
     ///
     /// # Errors
-    /// Returns [`CallError::Rejected`] if the address, host name or certificates are invalid.
+    /// Returns [`CallError::Rejected`] if the address, host name or certificates are invalid. Fix them before retrying.
     pub fn new(address: &str, host: &str, tls: Option<&TlsFiles>) -> Result<Self, CallError> {
         let invalid = |error: &dyn fmt::Display| CallError::Rejected(format!("{address}: {error}"));
         // Our connector handles TLS, because tonic's rejects certificates that etcd clients accept.
@@ -164,7 +164,6 @@ impl MemberClient {
         ClusterClient::new(self.channel.clone())
     }
 
-    /// Returns the status of the member.
     pub(crate) async fn status(&self) -> Result<(ProbeResponse, StorageState), CallError> {
         let started = Instant::now();
         let request = self.request(pb::StatusRequest::default(), PROBE_TIMEOUT);
@@ -245,7 +244,6 @@ impl MemberClient {
         Ok(response.members.into_iter().map(listed).collect())
     }
 
-    /// Adds a member as a learner.
     pub(crate) async fn add_learner(&self, peer_url: &str) -> Result<(), CallError> {
         let message =
             pb::MemberAddRequest { peer_ur_ls: vec![peer_url.to_owned()], is_learner: true };
@@ -254,21 +252,18 @@ impl MemberClient {
         Ok(())
     }
 
-    /// Promotes a learner to a voter.
     pub(crate) async fn promote(&self, id: u64) -> Result<(), CallError> {
         let request = self.request(pb::MemberPromoteRequest { id }, CHANGE_TIMEOUT);
         with_timeout(CHANGE_TIMEOUT, self.cluster().member_promote(request)).await?;
         Ok(())
     }
 
-    /// Removes a member from the cluster.
     pub(crate) async fn remove(&self, id: u64) -> Result<(), CallError> {
         let request = self.request(pb::MemberRemoveRequest { id }, CHANGE_TIMEOUT);
         with_timeout(CHANGE_TIMEOUT, self.cluster().member_remove(request)).await?;
         Ok(())
     }
 
-    /// Updates a member's peer URL.
     pub(crate) async fn update_peer_url(&self, id: u64, peer_url: &str) -> Result<(), CallError> {
         let message = pb::MemberUpdateRequest { id, peer_ur_ls: vec![peer_url.to_owned()] };
         let request = self.request(message, CHANGE_TIMEOUT);
@@ -307,7 +302,6 @@ impl MemberClient {
         }
     }
 
-    /// Lists the active alarms.
     pub(crate) async fn alarms(&self) -> Result<Vec<Alarm>, CallError> {
         let message = pb::AlarmRequest {
             action: AlarmAction::Get as i32,
@@ -330,7 +324,6 @@ impl MemberClient {
             .collect())
     }
 
-    /// Clears an alarm.
     pub(crate) async fn disarm(&self, alarm: Alarm) -> Result<(), CallError> {
         let kind = match alarm.kind {
             AlarmKind::Nospace => pb::AlarmType::Nospace,
@@ -358,7 +351,6 @@ impl MemberClient {
         Ok(KeysHash { hash: response.hash, revision, compact_revision: response.compact_revision })
     }
 
-    /// Streams a snapshot.
     pub(crate) async fn snapshot(
         &self,
     ) -> Result<tonic::Streaming<pb::SnapshotResponse>, CallError> {

@@ -12,7 +12,7 @@ use kube::{Resource, ResourceExt};
 use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{ClusterStatus, MetaStoreCluster, names};
 use metastore_operator_core::{
-    Action, Decision, EffectiveSpec, Failure, Observation, Start, StatusChange, StorageEvent,
+    Action, Decision, EffectiveSpec, Failure, Observation, StartMode, StatusChange, StorageEvent,
     decide, status_after, status_after_failed_observation, storage_events,
 };
 use metastore_operator_resources::{Cluster, has_pod_monitor};
@@ -67,11 +67,11 @@ pub async fn pass(object: &MetaStoreCluster, context: &Context) -> anyhow::Resul
     let uid = uid_of(&object);
     context.track(&full_name, &uid);
     let now = Timestamp::now();
-    let status_before = object.status.clone().unwrap_or_default();
+    let previous = object.status.clone().unwrap_or_default();
     let assignment = match assignment::sync(context, &namespace, &name, now).await {
         Ok(assignment) => assignment,
         Err(error) => {
-            return Err(report_observation_failure(&api, &name, &status_before, error, now).await);
+            return Err(report_observation_failure(&api, &name, &previous, error, now).await);
         }
     };
     if let Some(other) =
@@ -89,7 +89,7 @@ pub async fn pass(object: &MetaStoreCluster, context: &Context) -> anyhow::Resul
     let (effective, mut observed) = match observe_cluster(context, &object, now).await {
         Ok(result) => result,
         Err(error) => {
-            return Err(report_observation_failure(&api, &name, &status_before, error, now).await);
+            return Err(report_observation_failure(&api, &name, &previous, error, now).await);
         }
     };
     let other_operator = assignment.as_ref().and_then(|assignment| assignment.other_operator(now));
@@ -105,7 +105,6 @@ pub async fn pass(object: &MetaStoreCluster, context: &Context) -> anyhow::Resul
     if !matches!(decision.action, Action::Wait(_)) {
         tracing::info!(namespace, cluster = name, action = ?decision.action, why = decision.why, "acting");
     }
-    let previous = object.status.clone().unwrap_or_default();
     let is_deleting = object.metadata.deletion_timestamp.is_some();
     if decision.action.is_destructive() && !context.leadership.is_held() {
         tracing::warn!(
@@ -257,9 +256,9 @@ async fn report(
     let is_quiet = matches!(
         action,
         Action::Wait(_)
-            | Action::ApplyStaticObjects
+            | Action::ApplySharedObjects
             | Action::SignCertificates
-            | Action::SetStart { .. }
+            | Action::SetStartMode { .. }
             | Action::UpdateIdentity(_)
             | Action::SetFinalizer { .. }
     ) || (matches!(action, Action::Promote { .. }) && error.is_some());
@@ -275,7 +274,7 @@ async fn report(
 
 /// Returns where the first member's data came from, if this action ends its bootstrap. Its next Pod no longer says so.
 fn bootstrap_note<'a>(action: &Action, observed: &'a Observation) -> Option<&'a str> {
-    let Action::SetStart { name, start: Start::Run, .. } = action else {
+    let Action::SetStartMode { name, start: StartMode::Run, .. } = action else {
         return None;
     };
     observed.member(name)?.pod.as_ref()?.restore_result.as_deref()
@@ -307,17 +306,17 @@ fn action_name(action: &Action) -> &'static str {
         Action::CreateIdentity { .. } => "CreateIdentity",
         Action::AdoptIdentity { .. } => "AdoptIdentity",
         Action::UpdateIdentity(_) => "UpdateIdentity",
-        Action::ApplyStaticObjects => "ApplyStaticObjects",
+        Action::ApplySharedObjects => "ApplySharedObjects",
         Action::SignCertificates => "SignCertificates",
         Action::CreateMember { .. } => "CreateMember",
-        Action::SetStart { .. } => "SetStart",
+        Action::SetStartMode { .. } => "SetStartMode",
         Action::Roll { .. } => "Roll",
         Action::ForceNewCluster { .. } => "ForceNewCluster",
         Action::Scale { .. } => "Scale",
         Action::Fence { .. } => "Fence",
         Action::DeleteMember { .. } => "DeleteMember",
         Action::RetireClaim { .. } => "RetireClaim",
-        Action::GrowClaim { .. } => "GrowClaim",
+        Action::ExpandVolume { .. } => "ExpandVolume",
         Action::AddLearner { .. } => "AddLearner",
         Action::Promote { .. } => "Promote",
         Action::MoveLeader { .. } => "MoveLeader",
@@ -358,7 +357,7 @@ fn is_permanent_failure(action: &Action, error: &anyhow::Error) -> bool {
     match error.chain().find_map(|cause| cause.downcast_ref()) {
         Some(kube::Error::Api(status)) => [400, 403, 422].contains(&status.code),
         Some(_) => false,
-        None => *action == Action::ApplyStaticObjects,
+        None => *action == Action::ApplySharedObjects,
     }
 }
 

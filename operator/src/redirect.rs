@@ -45,7 +45,7 @@ pub(crate) async fn redirect(
     let annotation = serde_json::to_string(&before).map_err(kube::Error::SerdeError)?;
     let after =
         ServiceTarget { selector, ports: before.ports.iter().map(to_member_port).collect() };
-    merge(&api, name, &change(&service, &before, &after, Some(&annotation))).await?;
+    merge(&api, name, &retarget_patch(&service, &before, &after, Some(&annotation))).await?;
     Ok(Ok(()))
 }
 
@@ -73,7 +73,7 @@ pub(crate) async fn revert(
     };
     let current = service.spec.as_ref().and_then(|spec| spec.selector.clone());
     let current = ServiceTarget { selector: current.unwrap_or_default(), ports: Vec::new() };
-    merge(&api, name, &change(&service, &current, &original, None)).await?;
+    merge(&api, name, &retarget_patch(&service, &current, &original, None)).await?;
     Ok(Ok(()))
 }
 
@@ -113,7 +113,7 @@ fn to_member_port(port: &ServicePort) -> ServicePort {
 }
 
 /// Builds the merge patch that retargets a Service.
-fn change(
+fn retarget_patch(
     service: &Service,
     from: &ServiceTarget,
     to: &ServiceTarget,

@@ -104,7 +104,7 @@ pub(crate) async fn sync(applier: &Applier<'_>) {
 /// namespace, name and ID.
 ///
 /// # Errors
-/// Fails if a request to the API server or the cluster fails. Errors specific to one user go into its status.
+/// Fails if a request to the API server or the cluster fails; retry later. Per-user errors go into the status.
 pub async fn sync_users(
     context: &Context,
     cluster: (&str, &str, &str),
@@ -166,7 +166,7 @@ async fn sync_user(
     }
     let secret = secret(context, user, &name).await?;
     let Some(password) = secret_text(&secret, "password") else {
-        let message = format!("the Secret {} has no key password", secret.name_any());
+        let message = format!("the Secret {} has no `password` key", secret.name_any());
         let reason = reasons::SECRET_NOT_FOUND;
         return Err(Rejection { reason, message }.into());
     };
@@ -177,8 +177,10 @@ async fn sync_user(
     let applied = user.status.as_ref();
     let applied = applied.and_then(|status| status.password.as_ref());
     let permissions: Vec<_> = user.spec.permissions.iter().map(permission).collect();
-    let has_password = applied == Some(&desired);
-    for change in user_changes(&name, &permissions, &user.spec.roles, has_password, &observed) {
+    let is_password_current = applied == Some(&desired);
+    for change in
+        user_changes(&name, &permissions, &user.spec.roles, is_password_current, &observed)
+    {
         tracing::info!(user = name, ?change, "changing a user");
         client.change_user(&name, &password, &change).await?;
     }

@@ -71,10 +71,10 @@ where
     let listed = events.list(&ListParams::default().fields(&selector)).await;
     let listed = listed.inspect_err(|error| tracing::debug!(%error, "failed to list Events"));
     let time = |event: &Event| {
-        let of_series = event.series.as_ref().map(|series| series.last_observed_time.0);
+        let last_observed = event.series.as_ref().map(|series| series.last_observed_time.0);
         let last = event.deprecated_last_timestamp.as_ref().map(|time| time.0);
         let first = event.event_time.as_ref().map(|time| time.0);
-        of_series.max(last).max(first)
+        last_observed.max(last).max(first)
     };
     let all = listed.ok()?.items.into_iter();
     // Scheduling failures show in the Pod's own status, so these Events are redundant or outdated.

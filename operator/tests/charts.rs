@@ -15,7 +15,7 @@ use serde_json::Value;
 const DIGEST: &str = "sha256:0000000000000000000000000000000000000000000000000000000000000000";
 
 /// Longer diffs are truncated.
-const DIFFERENCE_LINES_MAX: usize = 400;
+const MAX_DIFF_LINES: usize = 400;
 
 /// Returns each chart with an override for each of its values, in `--set-json` syntax.
 fn charts() -> Vec<(&'static str, Vec<(&'static str, String)>)> {
@@ -232,10 +232,10 @@ fn difference(before: &str, after: &str) -> String {
         counts
     };
     let lines = |sign: char, text: &str, other: &str| {
-        let mut spare = count(other);
+        let mut unmatched = count(other);
         let mut lines = Vec::new();
         for line in text.lines() {
-            match spare.get_mut(line) {
+            match unmatched.get_mut(line) {
                 Some(left) if *left > 0 => *left -= 1,
                 _ => lines.push(format!("{sign} {line}\n")),
             }
@@ -248,7 +248,7 @@ fn difference(before: &str, after: &str) -> String {
 /// Truncates a diff. The dashboard is long and has its own file anyway.
 fn truncate(difference: &str) -> String {
     let lines: Vec<_> = difference.lines().collect();
-    let more = lines.len().saturating_sub(DIFFERENCE_LINES_MAX);
+    let more = lines.len().saturating_sub(MAX_DIFF_LINES);
     let mut text = lines[..lines.len() - more].join("\n") + "\n";
     if more > 0 {
         text += &format!("({more} more lines)\n");
@@ -296,8 +296,8 @@ fn every_chart_value_changes_the_rendered_output() {
         let mut all = Vec::new();
         paths(&values(chart), "", false, &mut all);
         let is_covered = |path: &String| {
-            let of = |name: &str| path == name || path.starts_with(&format!("{name}."));
-            changes.iter().any(|(name, _)| of(name) || name.starts_with(&format!("{path}.")))
+            let is_under = |name: &str| path == name || path.starts_with(&format!("{name}."));
+            changes.iter().any(|(name, _)| is_under(name) || name.starts_with(&format!("{path}.")))
         };
         let missing: Vec<_> = all.iter().filter(|path| !is_covered(path)).collect();
         assert!(missing.is_empty(), "{chart}: untested values {missing:?}");

@@ -96,15 +96,15 @@ struct LocalJob<'a> {
 
 impl LocalJob<'_> {
     /// Runs the Job and returns its termination message, as `Err` if it failed.
-    fn run(&self, what: &str) -> Result<String, String> {
-        let scratch = self.dir.join(format!("scratch-{what}"));
+    fn run(&self, command: &str) -> Result<String, String> {
+        let scratch = self.dir.join(format!("scratch-{command}"));
         fs::create_dir_all(&scratch).unwrap();
         let message = self.dir.join("message");
         let mut settings = self.settings.clone();
         settings["store"] = self.target.store.clone();
         settings["scratchDirectory"] = json!(scratch);
         let output = Command::new(env!("CARGO_BIN_EXE_metastore-operator"))
-            .args(["agent", what])
+            .args(["agent", command])
             .env("METASTORE_AGENT_SETTINGS", settings.to_string())
             .env("METASTORE_TERMINATION_LOG", &message)
             .env("METASTORE_UTILITY", subject().path().with_file_name("metastoreutl"))

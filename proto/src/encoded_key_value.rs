@@ -125,10 +125,10 @@ mod tests {
             prev_kv: None,
         };
         let bytes = prost::Message::encode_to_vec(&event);
-        let back: crate::mvccpb::Event =
+        let decoded: crate::mvccpb::Event =
             prost::Message::decode(bytes.as_slice()).expect("just encoded");
-        assert_eq!(back, event);
-        let kv = back.kv.expect("kv was set");
+        assert_eq!(decoded, event);
+        let kv = decoded.kv.expect("kv was set");
         assert_eq!(kv.decode().expect("valid"), fields);
         assert_eq!(encoded_field_bytes(&kv.0, 1), Some(&b"k"[..]));
         assert_eq!(encoded_field_bytes(&kv.0, 5).map(<[u8]>::len), Some(300));

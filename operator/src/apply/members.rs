@@ -5,7 +5,7 @@ use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, PersistentVolumeClaimSpec};
 use kube::api::{DeleteParams, ObjectMeta, PropagationPolicy};
 use metastore_operator_api::{QuantityText, TlsMode, names};
-use metastore_operator_core::{FORCED_TEMPLATE_HASH, MemberPhase, PASSWORD_HASH_PREFIX, Start};
+use metastore_operator_core::{FORCED_TEMPLATE_HASH, MemberPhase, PASSWORD_HASH_PREFIX, StartMode};
 use metastore_operator_resources::{
     MemberStart, StringMap, annotate, claim, config_map, mount_root_password, set_template_hash,
     stateful_set, storage_request, string_map,
@@ -22,27 +22,29 @@ fn replicas_patch(replicas: i32) -> StatefulSet {
 }
 
 impl Applier<'_> {
-    fn member_start(&self, start: &Start) -> anyhow::Result<MemberStart> {
+    fn member_start(&self, start: &StartMode) -> anyhow::Result<MemberStart> {
         let token = || anyhow::Ok(self.identity()?.token.clone());
         Ok(match start {
-            Start::Bootstrap => MemberStart::Bootstrap { token: token()? },
-            Start::Join(members) => MemberStart::Join { token: token()?, members: members.clone() },
+            StartMode::Bootstrap => MemberStart::Bootstrap { token: token()? },
+            StartMode::Join(members) => {
+                MemberStart::Join { token: token()?, members: members.clone() }
+            }
             // Needs no token, so members can still start after the identity is lost.
-            Start::Run => MemberStart::Run,
+            StartMode::Run => MemberStart::Run,
         })
     }
 
-    pub(crate) async fn create_member(&self, name: &str, start: &Start) -> anyhow::Result<()> {
+    pub(crate) async fn create_member(&self, name: &str, start: &StartMode) -> anyhow::Result<()> {
         let client = &self.context.client;
         let (phase, restore) = match start {
-            Start::Bootstrap => (MemberPhase::Forming, self.observed.restore.as_ref()),
-            Start::Join(_) => (MemberPhase::Joining, None),
-            Start::Run => (MemberPhase::Running, None),
+            StartMode::Bootstrap => (MemberPhase::Forming, self.observed.restore.as_ref()),
+            StartMode::Join(_) => (MemberPhase::Joining, None),
+            StartMode::Run => (MemberPhase::Running, None),
         };
         // Write the config first, since it controls how the member may bootstrap. Leave an existing PVC alone, since
         // most of its spec is immutable.
         apply(client, &config_map(self.cluster, name, &self.member_start(start)?)).await?;
-        if *start != Start::Run
+        if *start != StartMode::Run
             && !self.observed.observation.orphan_claims.iter().any(|other| other == name)
         {
             apply(client, &claim(self.cluster, name)).await?;
@@ -52,18 +54,18 @@ impl Applier<'_> {
         Ok(())
     }
 
-    pub(crate) async fn set_start(
+    pub(crate) async fn set_start_mode(
         &self,
         name: &str,
-        start: &Start,
+        start: &StartMode,
         member_id: Option<u64>,
     ) -> anyhow::Result<()> {
         apply(&self.context.client, &config_map(self.cluster, name, &self.member_start(start)?))
             .await?;
         let phase = match start {
-            Start::Bootstrap => MemberPhase::Forming,
-            Start::Join(_) => MemberPhase::Joining,
-            Start::Run => MemberPhase::Running,
+            StartMode::Bootstrap => MemberPhase::Forming,
+            StartMode::Join(_) => MemberPhase::Joining,
+            StartMode::Run => MemberPhase::Running,
         };
         let mut annotations = string_map([(names::PHASE_ANNOTATION, phase.as_str())]);
         if let Some(id) = member_id {
@@ -81,10 +83,10 @@ impl Applier<'_> {
         let member = self.member(name).ok_or_else(|| anyhow!("{name} no longer exists"))?;
         let (start, restore) = match member.phase {
             MemberPhase::Forming => {
-                (self.member_start(&Start::Bootstrap)?, self.observed.restore.as_ref())
+                (self.member_start(&StartMode::Bootstrap)?, self.observed.restore.as_ref())
             }
             MemberPhase::Joining => {
-                (self.member_start(&Start::Join(member.join_list.clone()))?, None)
+                (self.member_start(&StartMode::Join(member.join_list.clone()))?, None)
             }
             MemberPhase::Running => (MemberStart::Run, None),
             MemberPhase::Recovering => (MemberStart::ForceNewCluster, None),
@@ -175,11 +177,14 @@ impl Applier<'_> {
         Ok(())
     }
 
-    pub(crate) async fn grow_claim(&self, name: &str, bytes: u64) -> anyhow::Result<()> {
+    pub(crate) async fn expand_volume(&self, name: &str, bytes: u64) -> anyhow::Result<()> {
         // Keep the spec's notation if the size is the same.
         let size = &self.cluster.spec.storage.size;
-        let size =
-            if size.units() == Some(bytes) { size.clone() } else { QuantityText::of_bytes(bytes) };
+        let size = if size.units() == Some(bytes) {
+            size.clone()
+        } else {
+            QuantityText::from_bytes(bytes)
+        };
         let resources = Some(storage_request(&size));
         let spec = Some(PersistentVolumeClaimSpec { resources, ..Default::default() });
         let change = PersistentVolumeClaim { spec, ..Default::default() };

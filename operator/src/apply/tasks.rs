@@ -84,7 +84,7 @@ impl Applier<'_> {
                 let responses = self.observed.observation.responses();
                 // The newest revision that all members have.
                 let revision = responses.map(|response| response.revision).min();
-                let revision = revision.ok_or_else(|| anyhow!("no member responds"))?;
+                let revision = revision.ok_or_else(|| anyhow!("no member is responding"))?;
                 let call = compare_hashes(self.observed.clients.clone(), revision);
                 let Some(outcome) = self.long_call(&call_name, call).await else {
                     return Ok(false);
@@ -128,7 +128,7 @@ impl Applier<'_> {
             TaskStep::StartUndo => self.start_undo(&task).await?,
             TaskStep::Begin
             | TaskStep::SafetyBackup
-            | TaskStep::Note(_)
+            | TaskStep::ReportProgress(_)
             | TaskStep::FinishUndo { .. }
             | TaskStep::Finish { .. } => {}
         }
@@ -139,7 +139,7 @@ impl Applier<'_> {
         write_status(&api, name, "MetaStoreTask", &status).await?;
         // Do this only once the status records the result of the test restore.
         if *step == TaskStep::SafetyBackup {
-            self.end_test_restore(&uid_of(&task)).await?;
+            self.clean_up_test_restore(&uid_of(&task)).await?;
             self.start_safety_backup(&task).await?;
         }
         if task.spec.undo.is_some() && status.finished_at.is_some() {
@@ -188,7 +188,7 @@ impl Applier<'_> {
         Ok(())
     }
 
-    pub(crate) async fn end_test_restore(&self, task_uid: &str) -> kube::Result<()> {
+    pub(crate) async fn clean_up_test_restore(&self, task_uid: &str) -> kube::Result<()> {
         let job = test_restore_job(self.cluster.name, task_uid);
         delete_lingering_job(&self.context.client, self.cluster.namespace, &job).await
     }

@@ -109,7 +109,7 @@ pub(crate) async fn seed_restore(
     };
     let latest = restore.latest_or_empty.as_ref().map(|latest| {
         let own_directory = format!("{}/{}", cluster.namespace, cluster.name);
-        RestoreSource::of_artifact(
+        RestoreSource::from_artifact(
             latest.store.clone(),
             latest.cluster.as_ref().unwrap_or(&own_directory),
         )
@@ -143,7 +143,7 @@ pub(crate) async fn artifact(
     };
     let status = backup.status.unwrap_or_default();
     Ok(match status.artifact {
-        Some(artifact) => Ok(RestoreSource::of_artifact(backup.spec.store, &artifact)),
+        Some(artifact) => Ok(RestoreSource::from_artifact(backup.spec.store, &artifact)),
         None => Err(format!("the backup {name} is not complete")),
     })
 }

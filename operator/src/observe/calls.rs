@@ -63,7 +63,7 @@ pub(crate) async fn log_in(
         (names::OPERATOR_USER, operator, as_operator),
         ("root", desired_root, Login::OnlyRoot),
         ("root", applied_root, Login::OnlyRoot),
-        ("root", &empty_password, Login::Refused),
+        ("root", &empty_password, Login::Rejected),
     ];
     let mut outcome = (None, Login::Unknown);
     for (user, password, login) in attempts {
@@ -78,7 +78,7 @@ pub(crate) async fn log_in(
                     return (Some(true), login);
                 }
                 Err(CallError::Rejected(text)) if text.contains("authentication failed") => {
-                    outcome = (Some(true), Login::Refused);
+                    outcome = (Some(true), Login::Rejected);
                     // The other members would reject it too.
                     break;
                 }

@@ -52,7 +52,7 @@ pub(crate) async fn observe(
             Err(error) => {
                 let cause = detailed_waiting_reason(client, pod).await;
                 let cause = cause.unwrap_or_else(|| format!("{error:#}"));
-                observed.problem = format!("the Pod {} does not respond: {cause}", pod.name_any());
+                observed.problem = format!("the Pod {} is not responding: {cause}", pod.name_any());
             }
         }
     }

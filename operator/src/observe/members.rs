@@ -52,10 +52,10 @@ pub(crate) fn member(
             || (!set.owner_references().is_empty()
                 && !set.owner_references().iter().any(|owner| owner.uid == cluster.uid)),
         join_list,
-        lacks_config: false,
+        has_config_drift: false,
         lacks_tls: serves_tls(&name, maps) == Some(false),
         rejection: None,
-        templated_at: templated_at(set),
+        template_applied_at: template_applied_at(set),
         defragmented_at: annotation(DEFRAGMENTED_ANNOTATION).and_then(|time| time.parse().ok()),
         pod: pods.get(&names::pod(&name)).map(pod),
         claim: claims.get(&names::claim(&name)).map(claim),
@@ -66,7 +66,7 @@ pub(crate) fn member(
 }
 
 /// Whether a member's config is missing or out of date.
-pub(crate) fn lacks_config(
+pub(crate) fn has_config_drift(
     cluster: &Cluster<'_>,
     member: &MemberObservation,
     maps: &BTreeMap<String, ConfigMap>,
@@ -83,7 +83,7 @@ pub(crate) fn lacks_config(
 }
 
 /// When the operator last applied a new template. Annotations use merge patches, so they don't count.
-fn templated_at(set: &StatefulSet) -> Option<Timestamp> {
+fn template_applied_at(set: &StatefulSet) -> Option<Timestamp> {
     let mut entries = set.metadata.managed_fields.iter().flatten();
     let applied = entries.find(|entry| {
         entry.manager.as_deref() == Some(names::FIELD_MANAGER)
@@ -162,7 +162,7 @@ fn first_start(pod: &Pod) -> Option<Timestamp> {
     (server.restart_count == 0).then_some(started_at)
 }
 
-/// Since when the kubelet has been overdue. It should acknowledge a new Pod at once, and stop one by its deletion
+/// When the kubelet became overdue. It should acknowledge a new Pod at once, and stop one by its deletion
 /// timestamp, which includes the grace period. Uses only the Pod, since we may lack access to nodes.
 fn node_unresponsive_since(pod: &Pod) -> Option<Timestamp> {
     if let Some(end) = &pod.metadata.deletion_timestamp {

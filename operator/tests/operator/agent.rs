@@ -103,12 +103,13 @@ async fn the_latest_backup_is_the_newest_complete_one_of_any_cluster_id() {
         bootstrap_artifact(&store, "n/c", "n/c").await.unwrap().as_deref(),
         Some("n/c/1/a.db")
     );
-    let of_other = async |own_directory| bootstrap_artifact(&store, own_directory, "n/c2").await;
+    let choose_backup =
+        async |own_directory| bootstrap_artifact(&store, own_directory, "n/c2").await;
     write("n/new/history/retention.json", "");
-    assert_eq!(of_other("n/new").await.unwrap().as_deref(), Some("n/c2/3/c.db"));
-    assert_eq!(of_other("n/c").await.unwrap().as_deref(), Some("n/c/1/a.db"));
+    assert_eq!(choose_backup("n/new").await.unwrap().as_deref(), Some("n/c2/3/c.db"));
+    assert_eq!(choose_backup("n/c").await.unwrap().as_deref(), Some("n/c/1/a.db"));
     write("n/new/history/1/segment", "");
-    assert!(of_other("n/new").await.unwrap_err().to_string().contains("history archive"));
+    assert!(choose_backup("n/new").await.unwrap_err().to_string().contains("history archive"));
     assert!(bootstrap_artifact(&store, "n/new", "n/new").await.is_err());
     write("n/c/2/damaged.db.manifest.json", "{");
     assert!(bootstrap_artifact(&store, "n/c", "n/c").await.is_err());

@@ -39,9 +39,9 @@ mod users;
 use faults::{Fault, FaultInjector};
 use members::{Addresses, ClusterState, Running};
 
-const BODY_BYTES_MAX: usize = 1 << 20;
+const MAX_BODY_BYTES: usize = 1 << 20;
 /// More passes than any test needs.
-const PASSES_MAX: usize = 60;
+const MAX_PASSES: usize = 60;
 /// Much longer than the fake server takes to respond.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// The timeout under fault injection, where requests often hang and spurious timeouts are harmless.
@@ -148,8 +148,9 @@ impl Server {
         let has_finalizer = metadata.is_some_and(|metadata| metadata["finalizers"].is_array());
         match *method {
             Method::DELETE if has_finalizer => {
-                let leaving = json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}});
-                merge(after.get_or_insert_default(), leaving);
+                let terminating =
+                    json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}});
+                merge(after.get_or_insert_default(), terminating);
             }
             Method::DELETE => after = None,
             Method::PATCH if is_status => {
@@ -424,7 +425,7 @@ fn drop_connection() -> Response {
 async fn handle(server: &Arc<Server>, request: Request) -> Response {
     let (parts, body) = request.into_parts();
     let path = parts.uri.path().to_owned();
-    let body = axum::body::to_bytes(body, BODY_BYTES_MAX).await.unwrap();
+    let body = axum::body::to_bytes(body, MAX_BODY_BYTES).await.unwrap();
     let mut body: Value = serde_json::from_slice(&body).unwrap_or_default();
     if let Some(start) = body["metadata"]["generateName"].as_str() {
         let uid = server.changes.lock().len().to_string();
@@ -435,9 +436,9 @@ async fn handle(server: &Arc<Server>, request: Request) -> Response {
     let Some(rest) = path.split_once("/namespaces/n/").map(|(_, rest)| rest).or(node) else {
         return StatusCode::NOT_FOUND.into_response();
     };
-    let words: Vec<_> = rest.split('/').collect();
+    let segments: Vec<_> = rest.split('/').collect();
     let is_dry_run = parts.uri.query().is_some_and(|query| query.contains("dryRun"));
-    if is_dry_run || words[0] == "events" && parts.method != Method::GET {
+    if is_dry_run || segments[0] == "events" && parts.method != Method::GET {
         server.world.lock().events.extend(body["reason"].as_str().map(ToOwned::to_owned));
         return axum::Json(body).into_response();
     }
@@ -445,18 +446,18 @@ async fn handle(server: &Arc<Server>, request: Request) -> Response {
         object.map_or_else(|| failure(404), |object| axum::Json(object).into_response())
     };
     if parts.method == Method::GET {
-        let Some(name) = words.get(1) else {
-            return axum::Json(server.list(words[0])).into_response();
+        let Some(name) = segments.get(1) else {
+            return axum::Json(server.list(segments[0])).into_response();
         };
-        let path = format!("{}/{name}", words[0]);
+        let path = format!("{}/{name}", segments[0]);
         return or_missing(server.world.lock().objects.get(&path).cloned());
     }
-    let name = words.get(1).copied().or(body["metadata"]["name"].as_str());
-    let path = format!("{}/{}", words[0], name.unwrap());
+    let name = segments.get(1).copied().or(body["metadata"]["name"].as_str());
+    let path = format!("{}/{}", segments[0], name.unwrap());
     if parts.method == Method::POST && server.world.lock().objects.contains_key(&path) {
         return failure(409);
     }
-    let (object, change) = server.write(&parts.method, &path, words.len() > 2, &body);
+    let (object, change) = server.write(&parts.method, &path, segments.len() > 2, &body);
     if let Some(change) = change
         && server.crashes_after_change(change)
     {
@@ -552,7 +553,7 @@ impl Harness {
 
     /// Runs passes until one changes nothing.
     async fn settle(&self) {
-        for _ in 0..PASSES_MAX {
+        for _ in 0..MAX_PASSES {
             let before = self.server.changes.lock().len();
             if self.pass().await && self.server.changes.lock().len() == before {
                 return;
@@ -631,7 +632,7 @@ async fn flapping_pod_status_does_not_starve_actions() {
         world.objects.insert("pods/c-seed-0".to_owned(), pod);
         world.at("metastoreclusters/c")["spec"]["config"]["logLevel"] = json!("warn");
     }
-    for _ in 0..PASSES_MAX {
+    for _ in 0..MAX_PASSES {
         harness.pass().await;
         if hash(&harness) != old {
             return;

@@ -50,7 +50,7 @@ fn identity_round_trips_through_its_config_map() {
             task: "back".into(),
             cluster_id: 7,
             storage_bytes: 1 << 30,
-            source: RestoreSource::of_artifact(BackupStore::default(), "n/a/1/b.db"),
+            source: RestoreSource::from_artifact(BackupStore::default(), "n/a/1/b.db"),
             min_revision: 5,
             is_clearing: true,
         }),
@@ -94,15 +94,15 @@ fn failing_schedule_is_not_masked_by_a_healthy_one() {
     let mut backups =
         vec![backup("far", 2, true), backup("far", 3, false), backup("near", 4, true)];
     let now = "2026-12-04T12:00:00Z".parse().unwrap();
-    let facts = summarize_backups(backups.clone(), &schedules, now);
-    assert_eq!(facts.last_failed.as_deref(), Some("far-3"));
-    assert_eq!(facts.last_complete.unwrap().0, "near-4");
+    let summary = summarize_backups(backups.clone(), &schedules, now);
+    assert_eq!(summary.last_failed.as_deref(), Some("far-3"));
+    assert_eq!(summary.last_complete.unwrap().0, "near-4");
     let due: Timestamp = "2026-12-03T03:00:00Z".parse().unwrap();
-    assert_eq!(facts.next_due, Some(due));
+    assert_eq!(summary.next_due, Some(due));
     backups.push(backup("far", 4, true));
-    let facts = summarize_backups(backups, &schedules, now);
-    assert_eq!(facts.last_failed, None);
-    assert!(facts.next_due.unwrap() > now);
+    let summary = summarize_backups(backups, &schedules, now);
+    assert_eq!(summary.last_failed, None);
+    assert!(summary.next_due.unwrap() > now);
 }
 
 #[test]
@@ -272,13 +272,13 @@ fn dashboard_and_alerts_use_only_exported_metrics() {
 #[tokio::test(start_paused = true)]
 async fn stale_result_is_not_returned_for_a_new_request() {
     let calls = metastore_operator::testing::LongCalls::default();
-    let ask = |seconds: u64| {
+    let poll = |seconds: u64| {
         calls.poll("defragment".to_owned(), async move {
             tokio::time::sleep(std::time::Duration::from_secs(seconds)).await;
             Ok((Default::default(), format!("{seconds} s")))
         })
     };
-    assert!(ask(5).await.is_none());
+    assert!(poll(5).await.is_none());
     tokio::time::sleep(std::time::Duration::from_secs(3600)).await;
-    assert_eq!(ask(0).await.unwrap().unwrap().1, "0 s");
+    assert_eq!(poll(0).await.unwrap().unwrap().1, "0 s");
 }

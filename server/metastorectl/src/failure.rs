@@ -21,7 +21,7 @@ pub enum ExitCode {
     BadArguments = 128,
 }
 
-/// The error of a command.
+/// The error of a command. Callers propagate it to `main`, which prints it and exits with its code.
 #[derive(Debug)]
 pub struct Failure {
     /// The process's exit code.

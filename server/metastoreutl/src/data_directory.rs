@@ -47,7 +47,7 @@ impl OpenDirectory {
         }
     }
 
-    /// Opens a temporary stand-in, and leaves the directory itself unchanged.
+    /// Opens a temporary overlay, and leaves the directory itself unchanged.
     pub fn open_overlay(path: &Path, wal_directory: Option<&Path>) -> Result<Self, Failure> {
         let temporary = TempDir::new()?;
         tracing::info!(copy = %temporary.path().display(), "the data directory is read-only; opening a temporary copy");
@@ -121,7 +121,7 @@ impl OpenDirectory {
         end.saturating_sub(next)
     }
 
-    /// Warns that the store is not complete.
+    /// Warns if the log has unapplied entries.
     pub fn warn_about_unapplied(&self) {
         let entries = self.unapplied();
         if entries > 0 {

@@ -10,7 +10,7 @@ use metastore_data_directory::ids as identity;
 use metastore_data_directory::members::Directory;
 use metastore_etcd_files::etcd_directory::seeds;
 use metastore_etcd_files::etcd_members::read_members;
-use metastore_etcd_files::etcd_output::make_directory;
+use metastore_etcd_files::etcd_output::create_directory;
 use metastore_etcd_files::format::digest::DigestCheck;
 use metastore_etcd_files::format::{BoltFile, digest};
 use metastore_etcd_files::import::{NewMember, RestoredAuth, Target, import};
@@ -47,7 +47,7 @@ pub(super) fn run(arguments: &RestoreArguments) -> Result<(), Failure> {
     );
     let database = open(filename, member.skip_hash_check)?;
     let member_directory = data_directory.join("member");
-    make_directory(&member_directory)?;
+    create_directory(&member_directory)?;
     let target = Target {
         member_directory: &member_directory,
         wal_directory: wal_dir.as_deref(),
@@ -66,7 +66,7 @@ pub(super) fn run(arguments: &RestoreArguments) -> Result<(), Failure> {
         "data-dir" = %data_directory.display(),
         "member-id" = format!("{:x}", restored.member_id),
         "cluster-id" = format!("{:x}", restored.cluster_id),
-        revision = imported.numbers.revision,
+        revision = imported.revisions.revision,
         "restored snapshot"
     );
     Ok(())

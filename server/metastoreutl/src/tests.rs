@@ -42,7 +42,7 @@ enum Step {
     /// Compacts to this part of the history, in 255ths.
     Compact(u8),
     /// Deletes at most this many compacted records.
-    Collect(usize),
+    CollectGarbage(usize),
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -53,7 +53,7 @@ fn step() -> impl Strategy<Value = Step> {
         1 => (1i64..3).prop_map(Step::Grant),
         1 => (1i64..3).prop_map(Step::Revoke),
         1 => any::<u8>().prop_map(Step::Compact),
-        1 => (1usize..5).prop_map(Step::Collect),
+        1 => (1usize..5).prop_map(Step::CollectGarbage),
     ]
 }
 
@@ -100,7 +100,7 @@ fn run(applier: &mut Applier, reader: &Reader, step: &Step) {
                 physical: false,
             }),
         ),
-        Step::Collect(records) => {
+        Step::CollectGarbage(records) => {
             let _ = reader.collect_garbage_step(records).expect("the engine works");
         }
     }

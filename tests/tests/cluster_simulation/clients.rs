@@ -211,14 +211,14 @@ pub(crate) async fn client(shared: Arc<Shared>, id: u32, seed: u64) {
         Client { shared, id, random, mod_revisions: HashMap::new(), last_endpoint: None };
     while !client.shared.stop.load(Ordering::Relaxed) {
         client.shared.wait_until_resumed().await;
-        client.operate().await;
+        client.run_operation().await;
         let pause = client.random.random_range(1..=DELAY_MAX);
         tokio::time::sleep(Duration::from_millis(pause)).await;
     }
 }
 
 impl Client {
-    async fn operate(&mut self) {
+    async fn run_operation(&mut self) {
         let key = format!("key{}", self.random.random_range(0..KEYS));
         let call = self.shared.timestamp();
         let action = match self.random.random_range(0..10) {

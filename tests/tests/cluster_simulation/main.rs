@@ -5,7 +5,7 @@
 //! histories must be linearizable, their watches complete, and their leases must not expire early.
 //!
 //! Members run the server's real code. Disks, network and clocks are simulated, and clients call a member where gRPC
-//! would. Each member has its own runtime, so that it can be killed or paused at any moment.
+//! would. Each member has its own runtime, so that it can be killed or paused at any time.
 //!
 //! Logs are purged early, so that new and lagging members need snapshots. Those members are then made leader, so that
 //! they have to forward the snapshot they received.
@@ -74,9 +74,9 @@ const REGRESSION_SEEDS: &[u64] = &[
     // A leader stopped when its log was purged under the stream to a follower that had lost its own.
     731_000_974,
     731_001_295,
-    // False positive: after a failed leadership transfer, all clients were waiting for a frozen member.
+    // False positive: after a failed leadership transfer, all clients were waiting for a paused member.
     842_000_553,
-    // A false alarm: a write that was sent to a joining member counted toward the latency of the steady state.
+    // False positive: a write that was sent to a joining member counted toward the latency of the steady state.
     953_000_742,
 ];
 /// How long `make simulate` runs by default.
@@ -114,7 +114,7 @@ const SNAPSHOT_WATCH_DURATION: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug)]
 enum Event {
     NextFault,
-    Repair { from: u64, to: u64, reset: bool },
+    HealPartition { from: u64, to: u64, reset: bool },
     Crash { member: u64, kind: Crash },
     Start { member: u64 },
     FastDisk { member: u64 },
@@ -125,7 +125,6 @@ enum Event {
 /// Options of a simulation.
 #[derive(Clone, Copy)]
 pub(crate) struct Plan {
-    /// The number of initial members.
     pub(crate) initial_members: u64,
     /// Whether there are random faults.
     pub(crate) has_faults: bool,
@@ -187,7 +186,7 @@ struct Simulation {
     upgrades: u64,
     /// Members whose storage may be corrupted, listed once per remaining injection.
     victims: Vec<u64>,
-    /// Faults and repairs so far.
+    /// Faults injected or healed so far.
     faults: u64,
 }
 
@@ -425,9 +424,9 @@ impl Simulation {
                     self.schedule(100, 900, Event::NextFault);
                 }
             }
-            Event::Repair { from, to, reset } => {
-                self.record(format!("repair {from} -> {to}, reset: {reset}"));
-                self.network.repair(from, to, reset);
+            Event::HealPartition { from, to, reset } => {
+                self.record(format!("heal {from} -> {to}, reset: {reset}"));
+                self.network.heal(from, to, reset);
             }
             Event::Crash { member, .. } if !self.members[&member].is_up() => {}
             Event::Crash { member, kind } => {
@@ -536,7 +535,7 @@ impl Simulation {
         let reset = self.random.random_bool(0.5);
         for (from, to) in pairs {
             self.network.cut(from, to);
-            self.schedule(duration, duration, Event::Repair { from, to, reset });
+            self.schedule(duration, duration, Event::HealPartition { from, to, reset });
         }
     }
 
@@ -559,7 +558,7 @@ impl Simulation {
     /// Heals all ongoing faults.
     fn heal(&mut self) {
         self.record("heal".into());
-        self.network.repair_all();
+        self.network.heal_all();
         for member in self.members.values_mut() {
             member.paused_until = 0;
             member.slow_disk(0);
@@ -567,7 +566,6 @@ impl Simulation {
         }
     }
 
-    /// The running members.
     fn running(&self) -> Vec<u64> {
         let up = |member: &&Member| member.is_up();
         self.members.values().filter(up).map(|member| member.id).collect()
@@ -923,13 +921,13 @@ fn run_scenario(seed: u64) -> Result<String, String> {
         5 if seed % ROCKSDB_ONE_IN == 1 => response_lost_in_a_snapshot(seed),
         1 | 4 | 7 => damage::damage_with_faults(seed),
         2 if seed % 5 < 2 => damage::loss_with_any_damage(seed, seed / 45),
-        2 if seed % 5 == 2 => damage::corrupt_snapshot_of_the_leader(seed),
+        2 if seed % 5 == 2 => damage::corrupt_leader_snapshot(seed),
         _ => Simulation::new(seed, FAULTS).run(),
     }
 }
 
 /// Lets a follower fall behind the purged log, and moves the leadership while it receives its snapshot: to it, to the third
-/// member, and to a member that is frozen.
+/// member, and to a member that is paused.
 fn transfers_during_snapshots(seed: u64) -> Result<String, String> {
     let mut simulation = Simulation::new(seed, LOW_BANDWIDTH);
     for round in 0..3 {
@@ -950,7 +948,7 @@ fn transfers_during_snapshots(seed: u64) -> Result<String, String> {
 
         let started = simulation.tick;
         simulation.step_for(TRANSFER_TIMEOUT.as_millis() as u64)?;
-        // All clients of the workload can be waiting for the frozen member, so their writes do not show the recovery.
+        // All clients of the workload can be waiting for the paused member, so their writes do not show the recovery.
         simulation.invoke_all(&[leader], |member| {
             Box::pin(async move {
                 let (request, root) = (pb::LeaseCheckpointRequest::default(), clients::root());
@@ -993,7 +991,7 @@ fn response_lost_in_a_snapshot(seed: u64) -> Result<String, String> {
     simulation.transfer_leadership(third);
     simulation.step_for(100)?;
     simulation.purge_log(third)?;
-    simulation.network.repair_all();
+    simulation.network.heal_all();
     simulation.wait_for(response)?;
     simulation.run()
 }

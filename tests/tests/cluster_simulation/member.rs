@@ -8,7 +8,7 @@ use std::time::Duration;
 use std::{io, thread};
 
 use futures::future::BoxFuture;
-use metastore_consensus::{Consensus, form_cluster};
+use metastore_consensus::{Consensus, bootstrap_cluster};
 use metastore_data_directory::health::Health;
 use metastore_data_directory::identity::{Identity, SeedMember};
 use metastore_data_directory::repair::Storage;
@@ -450,7 +450,7 @@ fn bootstrap(log: &RaftLog, identity: &Identity) -> io::Result<()> {
     let voters = identity.seeds.iter().map(|seed| seed.id).collect();
     // Bootstrapping blocks on the log, which must be stepped from another thread.
     thread::scope(|scope| {
-        let forming = scope.spawn(|| form_cluster(log, identity.member_id, voters));
+        let forming = scope.spawn(|| bootstrap_cluster(log, identity.member_id, voters));
         while !forming.is_finished() {
             if !log.step() {
                 thread::yield_now();
@@ -478,7 +478,7 @@ async fn report_leadership(member: Arc<Server>, invariants: Arc<Invariants>) {
     while statuses.changed().await.is_ok() {
         let status = statuses.borrow_and_update();
         if status.is_leader {
-            invariants.leads(member.replication.member_id, status.term.0, &status.voters);
+            invariants.leader_elected(member.replication.member_id, status.term.0, &status.voters);
         }
     }
 }

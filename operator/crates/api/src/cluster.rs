@@ -213,10 +213,10 @@ impl ClusterSpec {
 }
 
 /// Returns a member's limits with small requests, so that the Pod fits on a node next to a member.
-fn with_small_requests(of_member: ResourceRequirements) -> ResourceRequirements {
+fn with_small_requests(member_resources: ResourceRequirements) -> ResourceRequirements {
     let requests = [("cpu", "50m"), ("memory", "64Mi")];
     let requests = requests.map(|(name, amount)| (name.to_owned(), Quantity(amount.to_owned())));
-    ResourceRequirements { requests: Some(BTreeMap::from(requests)), ..of_member }
+    ResourceRequirements { requests: Some(BTreeMap::from(requests)), ..member_resources }
 }
 
 fn default_replicas() -> i32 {
@@ -411,12 +411,12 @@ pub struct RestoreSource {
 
 impl RestoreSource {
     /// Returns a source for the artifact at the given path.
-    pub fn of_artifact(store: BackupStore, artifact: &str) -> Self {
+    pub fn from_artifact(store: BackupStore, artifact: &str) -> Self {
         Self { store, artifact: Some(artifact.to_owned()), history: None, at: None }
     }
 
     /// Returns the name used in messages and in the identity of a restored cluster.
-    pub fn title(&self) -> String {
+    pub fn display_name(&self) -> String {
         match (&self.history, &self.at) {
             (Some(history), Some(at)) => format!("the history of {history} at {at}"),
             (Some(history), None) => format!("the history of {history}"),
@@ -835,7 +835,7 @@ pub struct TlsIssuer {
     pub operator_ca: Option<OperatorCa>,
     /// Your own Secrets with `tls.crt`, `tls.key` and `ca.crt`. You are responsible for renewal.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub secrets: Option<GivenSecrets>,
+    pub secrets: Option<ProvidedSecrets>,
 }
 
 /// A cert-manager issuer.
@@ -891,7 +891,7 @@ impl Default for OperatorCa {
 /// User-provided Secrets.
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct GivenSecrets {
+pub struct ProvidedSecrets {
     /// Secret with the server certificate, which must be valid for the Service and member names.
     #[schemars(length(min = 1, max = 253))]
     pub server: String,

@@ -157,8 +157,8 @@ pub struct UndoTask {
 impl UndoTask {
     /// Returns the arguments of `metastore-history undo`.
     pub fn arguments(&self) -> Vec<String> {
-        let list = |flag: &str, words: &[String]| {
-            (!words.is_empty()).then(|| format!("--{flag}={}", words.join(",")))
+        let list = |flag: &str, values: &[String]| {
+            (!values.is_empty()).then(|| format!("--{flag}={}", values.join(",")))
         };
         let flags = [
             Some(self.target.clone()),

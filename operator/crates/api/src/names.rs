@@ -91,12 +91,12 @@ pub fn identity(cluster: &str) -> String {
 }
 
 /// The Secret with the operator-managed CA for client connections.
-pub fn authority_secret(cluster: &str) -> String {
+pub fn ca_secret(cluster: &str) -> String {
     format!("{cluster}-ca")
 }
 
 /// The Secret with the operator-managed peer CA.
-pub fn peer_authority_secret(cluster: &str) -> String {
+pub fn peer_ca_secret(cluster: &str) -> String {
     format!("{cluster}-peer-ca")
 }
 

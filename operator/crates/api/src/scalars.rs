@@ -75,7 +75,7 @@ impl QuantityText {
     }
 
     /// Formats a byte count, in mebibytes if it divides evenly.
-    pub fn of_bytes(bytes: u64) -> Self {
+    pub fn from_bytes(bytes: u64) -> Self {
         const MEBIBYTE: u64 = 1 << 20;
         Self(match bytes % MEBIBYTE {
             0 => format!("{}Mi", bytes / MEBIBYTE),
@@ -157,7 +157,7 @@ mod tests {
 
     #[test]
     fn byte_counts_are_formatted_as_mebibytes_when_exact() {
-        assert_eq!(QuantityText::of_bytes(96 << 20).0, "96Mi");
-        assert_eq!(QuantityText::of_bytes(1_000_000_000).0, "1000000000");
+        assert_eq!(QuantityText::from_bytes(96 << 20).0, "96Mi");
+        assert_eq!(QuantityText::from_bytes(1_000_000_000).0, "1000000000");
     }
 }

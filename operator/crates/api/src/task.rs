@@ -83,7 +83,7 @@ pub struct TaskSpec {
 
 impl TaskSpec {
     /// Whether the task changes data or its ownership, and is therefore kept as a record.
-    pub fn is_kept(&self) -> bool {
+    pub fn is_exempt_from_ttl(&self) -> bool {
         self.restore_in_place.is_some()
             || self.recover_quorum.is_some()
             || self.cutover.is_some()

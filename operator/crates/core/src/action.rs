@@ -32,7 +32,7 @@ pub enum Action {
     /// Update the identity ConfigMap.
     UpdateIdentity(IdentityChange),
     /// Apply the shared objects: Services, disruption budgets, configuration and so on.
-    ApplyStaticObjects,
+    ApplySharedObjects,
     /// Issue the certificates that are due, without touching anything else.
     SignCertificates,
     /// Create the StatefulSet of a member.
@@ -40,14 +40,14 @@ pub enum Action {
         /// Member name.
         name: String,
         /// What it may do if its volume is empty.
-        start: Start,
+        start: StartMode,
     },
     /// Rewrite a member's startup configuration without restarting it.
-    SetStart {
+    SetStartMode {
         /// Member name.
         name: String,
         /// What it may do if its volume is empty.
-        start: Start,
+        start: StartMode,
         /// Member id, once known.
         member_id: Option<u64>,
     },
@@ -88,7 +88,7 @@ pub enum Action {
         deletes_claim: bool,
     },
     /// Expand a member's volume.
-    GrowClaim {
+    ExpandVolume {
         /// Member name.
         name: String,
         /// The new size.
@@ -174,13 +174,13 @@ pub enum Action {
 
 /// Shorthand constructors for the rules.
 impl Action {
-    pub(crate) fn create_member(name: &str, start: Start) -> Self {
+    pub(crate) fn create_member(name: &str, start: StartMode) -> Self {
         let name = name.to_owned();
         Self::CreateMember { name, start }
     }
 
-    pub(crate) fn set_start(name: &str, start: Start, member_id: Option<u64>) -> Self {
-        Self::SetStart { name: name.to_owned(), start, member_id }
+    pub(crate) fn set_start_mode(name: &str, start: StartMode, member_id: Option<u64>) -> Self {
+        Self::SetStartMode { name: name.to_owned(), start, member_id }
     }
 
     pub(crate) fn roll(name: &str) -> Self {
@@ -198,9 +198,9 @@ impl Action {
         Self::RemoveMember { id, name }
     }
 
-    pub(crate) fn grow_claim(name: &str, bytes: u64) -> Self {
+    pub(crate) fn expand_volume(name: &str, bytes: u64) -> Self {
         let name = name.to_owned();
-        Self::GrowClaim { name, bytes }
+        Self::ExpandVolume { name, bytes }
     }
 
     pub(crate) fn defragment(name: &str) -> Self {
@@ -225,8 +225,8 @@ impl Action {
     pub fn backs_off_on_failure(&self) -> bool {
         matches!(
             self,
-            Self::ApplyStaticObjects
-                | Self::GrowClaim { .. }
+            Self::ApplySharedObjects
+                | Self::ExpandVolume { .. }
                 | Self::VerifyHistory
                 | Self::CompactForSpace { .. }
                 | Self::Defragment { .. }
@@ -267,18 +267,18 @@ impl Action {
                 IdentityChange::RestoreStarted(_) | IdentityChange::Rebootstrap(_),
             )
             // Bootstrapping is the most dangerous action of all: it creates an empty cluster.
-            | Self::CreateMember { start: Start::Bootstrap, .. }
+            | Self::CreateMember { start: StartMode::Bootstrap, .. }
             | Self::CreateIdentity { .. } => true,
-            Self::Task { step, .. } => !matches!(step, TaskStep::Finish { .. } | TaskStep::FinishUndo { .. } | TaskStep::Begin | TaskStep::Note(_)),
+            Self::Task { step, .. } => !matches!(step, TaskStep::Finish { .. } | TaskStep::FinishUndo { .. } | TaskStep::Begin | TaskStep::ReportProgress(_)),
             Self::Wait(_)
             | Self::AdoptIdentity { .. }
             | Self::UpdateIdentity(_)
-            | Self::ApplyStaticObjects
+            | Self::ApplySharedObjects
             | Self::SignCertificates
             | Self::CreateMember { .. }
-            | Self::SetStart { .. }
+            | Self::SetStartMode { .. }
             | Self::Scale { .. }
-            | Self::GrowClaim { .. }
+            | Self::ExpandVolume { .. }
             | Self::AddLearner { .. }
             | Self::Promote { .. }
             | Self::UpdatePeerUrl { .. }
@@ -312,7 +312,7 @@ pub enum IdentityChange {
     /// The keyspace was compacted at this revision.
     Compacted(i64),
     /// Quota usage has fallen to this percentage since the last compaction.
-    UsageFell(u64),
+    UsageDropped(u64),
     /// A task is about to have its first side effect.
     TaskStarted {
         /// Task name.
@@ -325,7 +325,7 @@ pub enum IdentityChange {
     /// Replace this member to spread out the quorum. `None` once it is spread.
     Rebalance(Option<String>),
     /// Space reclamation has finished.
-    ReclaimEnded,
+    ReclaimFinished,
     /// All members are serving with the effective spec. The spec itself is left out because actions are logged, and
     /// users put secrets in environment variables.
     GoodSpec,
@@ -336,12 +336,12 @@ pub enum IdentityChange {
     /// The old members are gone: this one bootstraps the cluster from the backup.
     Rebootstrap(String),
     /// The restored cluster is serving.
-    RestoreEnded,
+    RestoreFinished,
 }
 
 /// What a member may do when it starts with an empty volume.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Start {
+pub enum StartMode {
     /// Bootstrap a single-member cluster.
     Bootstrap,
     /// Join the members with these names and peer URLs.
@@ -381,7 +381,7 @@ pub enum TaskStep {
     /// Start the undo Job.
     StartUndo,
     /// Record that the task is running, and what it is waiting for.
-    Note(Option<String>),
+    ReportProgress(Option<String>),
     /// Record the result of an undo.
     FinishUndo {
         /// Succeeded or Failed.

@@ -7,7 +7,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// A live holder responds within this time, because it reconciles each cluster every 30 s.
-const RESPONSE_TIME: SignedDuration = SignedDuration::from_mins(3);
+const RESPONSE_TIMEOUT: SignedDuration = SignedDuration::from_mins(3);
 /// Delay before a rejected candidate tries again, in case the holder has since been uninstalled.
 const REQUEST_INTERVAL: SignedDuration = SignedDuration::from_mins(10);
 
@@ -50,7 +50,7 @@ impl Assignment {
             return next;
         }
         if let Some(candidate) = candidate {
-            let timeout = if candidate.is_refused { REQUEST_INTERVAL } else { RESPONSE_TIME };
+            let timeout = if candidate.is_refused { REQUEST_INTERVAL } else { RESPONSE_TIMEOUT };
             if now.duration_since(candidate.since) < timeout {
                 return next;
             }
@@ -66,7 +66,7 @@ impl Assignment {
     /// Returns the installation that recently requested the cluster, if any.
     pub fn other_operator(&self, now: Timestamp) -> Option<&str> {
         let candidate = self.candidate.as_ref()?;
-        let is_recent = now.duration_since(candidate.since) < REQUEST_INTERVAL + RESPONSE_TIME;
+        let is_recent = now.duration_since(candidate.since) < REQUEST_INTERVAL + RESPONSE_TIMEOUT;
         is_recent.then_some(candidate.name.as_str())
     }
 }
@@ -100,7 +100,7 @@ mod tests {
             now += SignedDuration::from_mins(1);
         }
         assert!(now.duration_since(gone_at) <= SignedDuration::from_mins(14));
-        assert!(!reconcile("first", now).0, "it comes back");
+        assert!(!reconcile("first", now).0, "a reinstalled operator must not regain the cluster");
         assert!(writes < 2 * 24 * 7, "{writes} writes in a day");
     }
 }

@@ -1,15 +1,15 @@
-//! Classifies the state of a cluster, which determines what the operator may do.
+//! Classifies the health of a cluster, which determines what the operator may do.
 
 use crate::damage::damage;
 use crate::observation::{AlarmKind, ListedMember, MemberObservation, Observation};
 
-/// State of a cluster.
+/// The overall health of a cluster.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Class {
+pub enum ClusterHealth {
     /// The cluster has no identity yet.
     Uninitialized,
-    /// The seed has not served yet.
-    Forming,
+    /// The seed member is not serving yet.
+    Bootstrapping,
     /// There is a leader, and every voter is serving.
     Healthy,
     /// There is a quorum, but at least one voter is not serving.
@@ -23,15 +23,15 @@ pub enum Class {
 }
 
 /// Classifies an observed cluster.
-pub fn classify(observation: &Observation) -> Class {
+pub fn classify(observation: &Observation) -> ClusterHealth {
     let Some(identity) = &observation.identity else {
-        return Class::Uninitialized;
+        return ClusterHealth::Uninitialized;
     };
     let mut ids = observation.responses().map(|response| response.cluster_id);
     let first_id = ids.next();
     let expected = identity.cluster_id.or(first_id);
     if first_id.into_iter().chain(ids).any(|id| Some(id) != expected) {
-        return Class::SplitBrain;
+        return ClusterHealth::SplitBrain;
     }
     let any_pod_ready = observation
         .members
@@ -39,18 +39,18 @@ pub fn classify(observation: &Observation) -> Class {
         .filter_map(|member| member.pod.as_ref())
         .any(|pod| pod.is_ready && !pod.is_terminating);
     if first_id.is_none() && any_pod_ready {
-        return Class::Unreachable;
+        return ClusterHealth::Unreachable;
     }
     if identity.cluster_id.is_none() {
-        return Class::Forming;
+        return ClusterHealth::Bootstrapping;
     }
     let Some(list) = &observation.list else {
-        return Class::QuorumLost;
+        return ClusterHealth::QuorumLost;
     };
     let voters: Vec<_> = list.iter().filter(|member| !member.is_learner).collect();
     let healthy = voters.iter().filter(|voter| is_healthy(observation, voter)).count();
     // The list comes from a linearizable read, so there is a quorum even if the operator reaches only one member.
-    if healthy < voters.len() { Class::Degraded } else { Class::Healthy }
+    if healthy < voters.len() { ClusterHealth::Degraded } else { ClusterHealth::Healthy }
 }
 
 /// Whether a listed member is serving.
@@ -84,7 +84,7 @@ pub(crate) fn member_of<'a>(
 }
 
 /// Finds the member list entry for a StatefulSet.
-pub(crate) fn listed_of<'a>(
+pub(crate) fn list_entry_of<'a>(
     observation: &'a Observation,
     member: &MemberObservation,
 ) -> Option<&'a ListedMember> {

@@ -29,7 +29,7 @@ pub(crate) fn damage_reason(state: MemberState) -> Option<&'static str> {
 }
 
 /// Whether this pass has no storage report for the member, either direct or relayed by a peer.
-pub(crate) fn is_silent(member: &MemberObservation) -> bool {
+pub(crate) fn lacks_storage_report(member: &MemberObservation) -> bool {
     member.storage == StorageState::Unknown && member.probe.response().is_none()
 }
 
@@ -46,7 +46,7 @@ pub(crate) fn damage<'a>(
             let pod = member.pod.as_ref()?;
             let is_running = !pod.is_terminating && pod.waiting_reason.is_none();
             let last = observed.previous.members.iter().find(|last| last.name == member.name)?;
-            if !is_silent(member)
+            if !lacks_storage_report(member)
                 || !is_running
                 || pod.is_ready
                 || damage_reason(last.state).is_none()

@@ -68,7 +68,7 @@ impl EffectiveSpec {
         let restored = restored.map(|record| record.storage_bytes);
         let min_bytes = grown.max(restored).unwrap_or(0);
         if spec.storage.size.units().is_none_or(|size| size < min_bytes) {
-            spec.storage.size = QuantityText::of_bytes(min_bytes);
+            spec.storage.size = QuantityText::from_bytes(min_bytes);
         }
         let capacities = claims.map(|claim| claim.capacity_bytes);
         let smallest_volume_bytes = capacities.filter(|bytes| *bytes > 0).min();

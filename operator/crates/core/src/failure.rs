@@ -10,7 +10,7 @@ use crate::readiness::{Readiness, condition};
 use crate::step::Decision;
 
 /// Message prefix of the Accepted condition after a 403.
-const FORBIDDEN_PREFIX: &str = "the API server refuses it: ";
+const FORBIDDEN_PREFIX: &str = "the API server denied the request: ";
 /// Longer errors are truncated.
 const MAX_MESSAGE_CHARS: usize = 1000;
 

@@ -89,7 +89,7 @@ pub struct Observation {
     /// The quota in bytes.
     pub quota_bytes: u64,
     /// A never-used name for the next member.
-    pub fresh_name: String,
+    pub next_member_name: String,
     /// The last status written.
     pub previous: ClusterStatus,
     /// Unfinished tasks, oldest first.
@@ -133,7 +133,7 @@ impl Observation {
         let is_bootstrapped = identity.is_some_and(|identity| identity.cluster_id.is_some());
         !is_bootstrapped
             || self.is_auth_enabled == Some(false)
-            || matches!(self.login, Login::Operator | Login::Refused)
+            || matches!(self.login, Login::Operator | Login::Rejected)
     }
 
     /// Whether the cluster is mirroring a source cluster. If so, the operator leaves alarms, users and the quota
@@ -166,7 +166,7 @@ impl Observation {
 /// The operator's durable state for a cluster, stored in the ConfigMap `<cluster>-identity`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Identity {
-    /// The member that bootstrapped the cluster.
+    /// The seed: the member that bootstrapped the cluster.
     pub seed: String,
     /// The initial cluster token, which makes the cluster id unique.
     pub token: String,
@@ -248,7 +248,7 @@ pub enum Login {
     /// Only root: the operator's user is missing or has a different password.
     OnlyRoot,
     /// Neither.
-    Refused,
+    Rejected,
 }
 
 /// A member, as reported by Kubernetes and by the member itself.
@@ -270,14 +270,14 @@ pub struct MemberObservation {
     pub is_deleting: bool,
     /// Names and peer URLs of its initial cluster. Empty unless it is joining.
     pub join_list: Vec<(String, String)>,
-    /// Its configuration is missing, or was modified externally.
-    pub lacks_config: bool,
+    /// Its configuration is missing or was modified externally.
+    pub has_config_drift: bool,
     /// Its configuration has no client TLS.
     pub lacks_tls: bool,
     /// When it was last defragmented.
     pub defragmented_at: Option<Timestamp>,
     /// When its StatefulSet's template was last set, if known.
-    pub templated_at: Option<Timestamp>,
+    pub template_applied_at: Option<Timestamp>,
     /// Its Pod.
     pub pod: Option<PodObservation>,
     /// Why its Pod could not be created, if Kubernetes reports a reason.
@@ -359,8 +359,7 @@ pub struct PodObservation {
     pub waiting_reason: Option<String>,
     /// The termination message of the init container that restores a backup.
     pub restore_result: Option<String>,
-    /// Since when its kubelet has been overdue to start or terminate it. In the future during the termination grace
-    /// period.
+    /// When its kubelet became overdue to start or terminate it. In the future during the grace period.
     pub node_unresponsive_since: Option<Timestamp>,
 }
 

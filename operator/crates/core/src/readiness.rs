@@ -41,7 +41,7 @@ impl Readiness {
     }
 
     /// Maps the phase of a task or backup.
-    pub(crate) fn of_phase(phase: JobPhase, message: String) -> Self {
+    pub(crate) fn from_phase(phase: JobPhase, message: String) -> Self {
         match phase {
             JobPhase::Pending => Self::reconciling("Pending", message),
             JobPhase::Running => Self::reconciling("Running", message),

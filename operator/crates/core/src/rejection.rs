@@ -36,10 +36,10 @@ pub(crate) fn rejection(spec: &ClusterSpec, observed: &Observation) -> Option<(S
     }
     let secret = spec.auth.root_secret_ref.as_ref();
     if let Some(secret) = secret.filter(|_| spec.auth.enabled && !observed.has_root_password) {
-        let message = format!("the Secret {} has no key password", secret.name);
+        let message = format!("the Secret {} has no `password` key", secret.name);
         return reject(reasons::SECRET_NOT_FOUND, message);
     }
-    if let Some(message) = version_jump(spec, observed) {
+    if let Some(message) = version_change_error(spec, observed) {
         return reject(reasons::UNSUPPORTED_VERSION_CHANGE, message);
     }
     if !observed.foreign_objects.is_empty() {
@@ -70,7 +70,7 @@ fn bootstrap_backup_error(spec: &ClusterSpec, observed: &Observation) -> Option<
             let restored = identity?.restored.as_ref()?;
             (restored != desired).then(|| {
                 format!(
-                    "an earlier cluster of this name has left data. To use it, remove bootstrap.restore. To restore \
+                    "data from an earlier cluster with this name still exists. To use it, remove bootstrap.restore. To restore \
                      {desired} instead, delete the ConfigMap {} and the volumes",
                     names::identity(&observed.cluster)
                 )
@@ -98,7 +98,7 @@ fn unfinished_restore_error(spec: &ClusterSpec, observed: &Observation) -> Optio
     })
 }
 
-fn version_jump(spec: &ClusterSpec, observed: &Observation) -> Option<String> {
+fn version_change_error(spec: &ClusterSpec, observed: &Observation) -> Option<String> {
     // Members report the etcd API version, so the MetaStore version comes from the image tags.
     let tags = observed.members.iter();
     let tags = tags.filter_map(|member| member.pod.as_ref()?.image_tag.as_deref());

@@ -16,7 +16,7 @@ pub struct RetentionCandidate {
     /// It is stored, and has no known problem.
     pub is_complete: bool,
     /// It is stored, but its verification failed or could not run.
-    pub is_unconfirmed: bool,
+    pub has_failed_verification: bool,
     /// It passed a test restore.
     pub is_verified: bool,
     /// Id of the cluster it was taken from, or empty if unknown.
@@ -34,8 +34,8 @@ pub fn expired(
 ) -> Vec<String> {
     let clusters: BTreeSet<_> = backups.iter().map(|backup| &backup.cluster_id).collect();
     let expired = |id: &String| {
-        let of_cluster = backups.iter().filter(|backup| backup.cluster_id == *id);
-        expired_of_cluster(&of_cluster.collect::<Vec<_>>(), rules, time_zone)
+        let cluster_backups = backups.iter().filter(|backup| backup.cluster_id == *id);
+        expired_in_cluster(&cluster_backups.collect::<Vec<_>>(), rules, time_zone)
     };
     clusters.into_iter().flat_map(expired).collect()
 }
@@ -43,7 +43,7 @@ pub fn expired(
 /// The newest complete backup and the newest verified one are always kept. Unconfirmed backups are counted separately:
 /// they may be the only copy from their period, but must not displace a good one. Any other backup expires once a
 /// newer complete one exists.
-fn expired_of_cluster(
+fn expired_in_cluster(
     backups: &[&RetentionCandidate],
     rules: &RetentionSpec,
     time_zone: &TimeZone,
@@ -60,7 +60,11 @@ fn expired_of_cluster(
     };
     let verified = complete.iter().find(|backup| backup.is_verified);
     let mut kept = kept_by_rules(&complete, rules, time_zone);
-    kept.extend(kept_by_rules(&newest_first(|backup| backup.is_unconfirmed), rules, time_zone));
+    kept.extend(kept_by_rules(
+        &newest_first(|backup| backup.has_failed_verification),
+        rules,
+        time_zone,
+    ));
     kept.insert(&newest.name);
     kept.extend(verified.map(|backup| backup.name.as_str()));
     let is_expired = |backup: &&&RetentionCandidate| {
@@ -108,7 +112,7 @@ mod tests {
                 name: (*time).to_owned(),
                 taken_at: time.parse().unwrap(),
                 is_complete: true,
-                is_unconfirmed: false,
+                has_failed_verification: false,
                 is_verified: false,
                 cluster_id: "a".to_owned(),
             })
@@ -156,7 +160,7 @@ mod tests {
         ]);
         for backup in &mut all[1..4] {
             backup.is_complete = false;
-            backup.is_unconfirmed = true;
+            backup.has_failed_verification = true;
         }
         assert_eq!(expired(&all, &rules(2, 0, 0, 0, 0), &TimeZone::UTC), ["2026-01-02T00:00:00Z"]);
         assert_eq!(expired(&all, &rules(0, 0, 3, 0, 0), &TimeZone::UTC).len(), 0);

@@ -29,7 +29,7 @@ impl Schedule {
     ///
     /// # Errors
     ///
-    /// Returns a message for the user if the expression is invalid or the time zone is unknown.
+    /// [`ScheduleError::Expression`] or [`ScheduleError::TimeZone`] for an invalid argument. The user must fix it.
     pub fn parse(expression: &str, time_zone: &str) -> Result<Self, ScheduleError> {
         let cron = Cron::from_str(expression)
             .map_err(|error| ScheduleError::Expression(expression.to_owned(), error))?;
@@ -46,7 +46,7 @@ impl Schedule {
     }
 
     /// Returns the last occurrence at or before `at`.
-    pub fn last_until(&self, at: Timestamp) -> Option<Timestamp> {
+    pub fn last_at_or_before(&self, at: Timestamp) -> Option<Timestamp> {
         let local = at.to_zoned(self.time_zone.clone());
         let last = self.cron.find_previous_occurrence(&local, true).ok()?;
         Some(last.timestamp())
@@ -64,7 +64,7 @@ pub fn window_is_open(window: &Option<MaintenanceWindow>, now: Timestamp) -> boo
         return false;
     };
     schedule
-        .last_until(now)
+        .last_at_or_before(now)
         .is_some_and(|opened| now.duration_since(opened).unsigned_abs() < duration)
 }
 

@@ -93,7 +93,7 @@ pub fn pending_task_status(
     };
     let result = format!("waiting: {why}");
     status.result = Some(result.clone());
-    Some(with_conditions(task, status, Readiness::of_phase(JobPhase::Pending, result), now))
+    Some(with_conditions(task, status, Readiness::from_phase(JobPhase::Pending, result), now))
 }
 
 /// Returns the status of a task after a step. `outcome` is set if executing the step finished the task.
@@ -111,7 +111,7 @@ pub fn task_status_after(
         (TaskStep::Finish { phase, result } | TaskStep::FinishUndo { phase, result, .. }, None) => {
             (*phase, Some(result.clone()))
         }
-        (TaskStep::Note(result), None) => (JobPhase::Running, result.clone()),
+        (TaskStep::ReportProgress(result), None) => (JobPhase::Running, result.clone()),
         _ => (JobPhase::Running, None),
     };
     match step {
@@ -121,7 +121,7 @@ pub fn task_status_after(
         }
         TaskStep::Defragment(member) => status.completed_members.push(member.clone()),
         TaskStep::FinishUndo { report, .. } => status.undo = Some(report.clone()),
-        // The backup may need the resource quota that the test restore uses. Record the result, so its Job can go.
+        // The backup may need the resource quota that the test restore uses. Record the result before deleting its Job.
         TaskStep::SafetyBackup => {
             let (kind, message) = (conditions::VERIFIED, "the test restore has succeeded".into());
             let generation = task.metadata.generation.unwrap_or(0);
@@ -131,7 +131,7 @@ pub fn task_status_after(
         }
         _ => {}
     }
-    let readiness = Readiness::of_phase(status.phase, status.result.clone().unwrap_or_default());
+    let readiness = Readiness::from_phase(status.phase, status.result.clone().unwrap_or_default());
     with_conditions(task, status, readiness, now)
 }
 

@@ -8,7 +8,7 @@ use metastore_operator_api::{
     Access, AppliedPassword, ClusterSpec, MetaStoreCluster, MetaStoreUser, UserStatus,
 };
 
-use crate::classify::{Class, classify};
+use crate::classify::{ClusterHealth, classify};
 use crate::observation::{Login, Observation};
 use crate::readiness::Readiness;
 
@@ -59,7 +59,7 @@ pub fn may_change_users(spec: &ClusterSpec, observed: &Observation) -> bool {
     let is_paused = spec.paused || observed.is_paused_by_annotation;
     spec.auth.enabled
         && observed.login == Login::Operator
-        && matches!(classify(observed), Class::Healthy | Class::Degraded)
+        && matches!(classify(observed), ClusterHealth::Healthy | ClusterHealth::Degraded)
         && !observed.is_mirroring()
         && !observed.is_deleting
         && !is_paused
@@ -104,7 +104,7 @@ pub fn user_status(
     let old = user.status.clone().unwrap_or_default();
     let password = outcome.as_ref().ok().copied().cloned().or(old.password);
     let readiness = match outcome {
-        Ok(_) => Readiness::ready(reasons::AS_EXPECTED, "the cluster has the user"),
+        Ok(_) => Readiness::ready(reasons::AS_EXPECTED, "the user is up to date"),
         Err((reason @ reasons::NAME_CONFLICT, message)) => Readiness::stalled(reason, message),
         Err((reason @ reasons::RECONCILE_FAILED, message)) => Readiness::unknown(reason, message),
         Err((reason, message)) => Readiness::reconciling(reason, message),
@@ -120,7 +120,7 @@ pub fn user_changes(
     name: &str,
     permissions: &[(KeyRange, Access)],
     roles: &[String],
-    has_password: bool,
+    is_password_current: bool,
     observed: &UserObservation,
 ) -> Vec<UserChange> {
     let mut changes = Vec::new();
@@ -134,7 +134,7 @@ pub fn user_changes(
     );
     match &observed.roles {
         None => changes.push(UserChange::AddUser),
-        Some(_) if !has_password => changes.push(UserChange::SetPassword),
+        Some(_) if !is_password_current => changes.push(UserChange::SetPassword),
         Some(_) => {}
     }
     let managed_role = format!("{USER_ROLE_PREFIX}{name}");

@@ -52,8 +52,8 @@ fn users_are_synced_only_when_the_operator_manages_the_cluster() {
         change(&mut observed);
         assert!(!may_change_users(&spec(), &observed), "{number}");
     }
-    let following = Observation { members: vec![member(true)], ..observed };
-    assert!(!may_change_users(&spec(), &following));
+    let mirroring = Observation { members: vec![member(true)], ..observed };
+    assert!(!may_change_users(&spec(), &mirroring));
 }
 
 #[test]

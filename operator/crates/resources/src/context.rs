@@ -8,7 +8,7 @@ use metastore_operator_api::{ClusterSpec, JobPods, names, quantity_units};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::parts::{StringMap, controller, string_map};
+use crate::parts::{StringMap, controller_reference, string_map};
 
 /// Placeholder for the member's name in a recorded template.
 pub(crate) const MEMBER: &str = "<member>";
@@ -240,7 +240,7 @@ impl Cluster<'_> {
 
     /// The owner reference that makes Kubernetes garbage-collect a child with the cluster.
     pub fn owner(&self) -> OwnerReference {
-        controller("MetaStoreCluster", self.name, self.uid)
+        controller_reference("MetaStoreCluster", self.name, self.uid)
     }
 
     /// Metadata for an object that the cluster owns.

@@ -17,9 +17,9 @@ use crate::config_file::CLIENT_TLS_DIR;
 use crate::context::{Cluster, memory_limit};
 use crate::jobs::{JobBuilder, JobOwner};
 use crate::parts::{
-    StringMap, annotate, container_port, http_get, label, matching, strings, to_json,
+    StringMap, annotate, container_port, http_get, label, label_selector, strings, to_json,
 };
-use crate::pod::{Access, SCRATCH_DIR};
+use crate::pod::{PodAccess, SCRATCH_DIR};
 use crate::shared::{ingress_policy, metrics_rule};
 
 /// How long a Pod tolerates a lost node. With the default of five minutes, kube-apiserver would compact changes before
@@ -86,9 +86,9 @@ impl JobBuilder<'_> {
 }
 
 /// Gives `metastore-history` access to the cluster and its archive, if any. `flag` takes the archive's location.
-fn access(cluster: &Cluster<'_>, flag: &str, uses_tls: bool) -> Access {
+fn access(cluster: &Cluster<'_>, flag: &str, uses_tls: bool) -> PodAccess {
     let store = cluster.spec.history.as_ref().map(|history| &history.store);
-    let mut access = Access::new(&cluster.job_pods(), store);
+    let mut access = PodAccess::new(&cluster.job_pods(), store);
     if let Some(store) = store {
         access.add_history(flag, store, &format!("{}/{}", cluster.namespace, cluster.name));
     }
@@ -103,7 +103,7 @@ fn access(cluster: &Cluster<'_>, flag: &str, uses_tls: bool) -> Access {
     }
     if cluster.spec.auth.enabled {
         access.set("ETCDCTL_USER", names::OPERATOR_USER);
-        access.variables.push(cluster.operator_password_variable("ETCDCTL_PASSWORD"));
+        access.env_vars.push(cluster.operator_password_variable("ETCDCTL_PASSWORD"));
     }
     access
 }
@@ -156,7 +156,7 @@ fn deployment(
         termination_message_policy: Some("FallbackToLogsOnError".into()),
         ..Default::default()
     };
-    let selector = matching(cluster.archiver_selector());
+    let selector = label_selector(cluster.archiver_selector());
     let tolerate = |key: &str| Toleration {
         key: Some(key.to_owned()),
         operator: Some("Exists".into()),

@@ -6,8 +6,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use metastore_operator_api::{JobPods, RestoreSource, names};
 
 use crate::context::{Cluster, Platform};
-use crate::parts::{controller, string_map, strings};
-use crate::pod::Access;
+use crate::parts::{controller_reference, string_map, strings};
+use crate::pod::PodAccess;
 
 /// A Job that runs longer than this fails.
 const JOB_DEADLINE_SECONDS: i64 = 6 * 3600;
@@ -51,19 +51,19 @@ impl JobBuilder<'_> {
         cluster: &Cluster<'_>,
         member: &str,
     ) -> Job {
-        let mut access = Access::to_source(self.pods, target);
+        let mut access = PodAccess::to_source(self.pods, target);
         access.add_cluster(cluster, &cluster.client_url(member));
         self.build(name, "backup", Some(cluster.name), access)
     }
 
     /// Builds the Job that restores a backup in scratch space and checks it against the hash of the live data.
     pub fn verify(&self, name: &str, source: &RestoreSource) -> Job {
-        self.build(name, "verify", None, Access::to_source(self.pods, source))
+        self.build(name, "verify", None, PodAccess::to_source(self.pods, source))
     }
 
     /// Builds the Job that deletes an artifact and its manifest.
     pub fn delete(&self, name: &str, source: &RestoreSource) -> Job {
-        self.build(name, "delete", None, Access::to_source(self.pods, source))
+        self.build(name, "delete", None, PodAccess::to_source(self.pods, source))
     }
 
     /// Builds a Job that runs the agent command `purpose`. `cluster` is the cluster that it connects to, if any.
@@ -72,7 +72,7 @@ impl JobBuilder<'_> {
         name: &str,
         purpose: &str,
         cluster: Option<&str>,
-        mut access: Access,
+        mut access: PodAccess,
     ) -> Job {
         let owner = &self.owner;
         let mut labels = string_map([
@@ -102,7 +102,9 @@ impl JobBuilder<'_> {
                 name: Some(name.to_owned()),
                 namespace: Some(owner.namespace.to_owned()),
                 labels: Some(labels),
-                owner_references: Some(vec![controller(owner.kind, owner.name, owner.uid)]),
+                owner_references: Some(vec![controller_reference(
+                    owner.kind, owner.name, owner.uid,
+                )]),
                 ..Default::default()
             },
             spec: Some(JobSpec {

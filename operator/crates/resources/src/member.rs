@@ -18,11 +18,11 @@ use crate::config_file::{
 };
 use crate::context::{Cluster, MEMBER};
 use crate::parts::{
-    annotate, claim_spec, claim_volume, container_port, empty_dir_volume, http_get, label,
-    matching, mount, non_empty, read_only_mount, references, secret_volume, string_map, strings,
-    variable, volume,
+    annotate, claim_spec, claim_volume, container_port, empty_dir_volume, env_var, http_get, label,
+    label_selector, mount, non_empty, read_only_mount, references, secret_volume, string_map,
+    strings, volume,
 };
-use crate::pod::{Access, container_security, pod_metadata, pod_security, pull_policy};
+use crate::pod::{PodAccess, container_security, pod_metadata, pod_security, pull_policy};
 
 /// The error for a `spec.podOverlay` that does not match Kubernetes' schema.
 #[derive(Debug, thiserror::Error)]
@@ -52,7 +52,7 @@ pub struct SeedRestore {
 ///
 /// # Errors
 ///
-/// Returns a message for the user if `spec.podOverlay` is not a valid Pod template.
+/// [`InvalidOverlay`] if `spec.podOverlay` is not a valid Pod template. The user must fix the spec.
 pub fn stateful_set(
     cluster: &Cluster<'_>,
     member: &str,
@@ -83,7 +83,7 @@ pub fn stateful_set(
             rolling_update: None,
         }),
         revision_history_limit: Some(2),
-        selector: matching(selector),
+        selector: label_selector(selector),
         template,
         ..Default::default()
     };
@@ -110,7 +110,7 @@ fn member_metadata(cluster: &Cluster<'_>, member: &str) -> ObjectMeta {
 ///
 /// # Errors
 ///
-/// Returns a message for the user if `spec.podOverlay` is not a valid Pod template.
+/// [`InvalidOverlay`] if `spec.podOverlay` is not a valid Pod template. The user must fix the spec.
 pub fn member_template(cluster: &Cluster<'_>) -> Result<String, InvalidOverlay> {
     let mut config = member_config(cluster, MEMBER);
     config.remove(QUOTA);
@@ -121,7 +121,7 @@ pub fn member_template(cluster: &Cluster<'_>) -> Result<String, InvalidOverlay> 
 ///
 /// # Errors
 ///
-/// Returns a message for the user if `spec.podOverlay` is not a valid Pod template.
+/// [`InvalidOverlay`] if `spec.podOverlay` is not a valid Pod template. The user must fix the spec.
 pub fn template_hash(cluster: &Cluster<'_>) -> Result<String, InvalidOverlay> {
     let template = member_template(cluster)?;
     let digest = Sha256::digest(format!("{template}\n{}", cluster.quota_bytes()).as_bytes());
@@ -228,7 +228,7 @@ fn server_container(cluster: &Cluster<'_>, mounts: Vec<VolumeMount>) -> Containe
         image_pull_policy: Some(pull_policy(spec.image.pull_policy).into()),
         command: strings(["metastore"]),
         args: Some(vec![format!("--config-file={CONFIG_DIR}/{CONFIG_FILE}")]),
-        env: Some(environment.map(|(name, value)| variable(name, value)).collect()),
+        env: Some(environment.map(|(name, value)| env_var(name, value)).collect()),
         ports: Some(vec![
             container_port("client", names::CLIENT_PORT),
             container_port("peer", names::PEER_PORT),
@@ -260,7 +260,7 @@ fn spread(cluster: &Cluster<'_>, pod: &mut PodSpec) {
                 max_skew: 1,
                 topology_key: key.clone(),
                 when_unsatisfiable: "DoNotSchedule".into(),
-                label_selector: Some(matching(cluster.selector())),
+                label_selector: Some(label_selector(cluster.selector())),
                 ..Default::default()
             };
             let keys = &scheduling.topology_keys;
@@ -272,7 +272,7 @@ fn spread(cluster: &Cluster<'_>, pod: &mut PodSpec) {
 /// Adds one preferred anti-affinity term per topology key. The penalties add up, so another zone beats another node in
 /// the same zone, which beats the same node. Preferences from the spec are kept.
 fn add_anti_affinity(cluster: &Cluster<'_>, affinity: &mut Affinity) {
-    let selector = matching(cluster.selector());
+    let selector = label_selector(cluster.selector());
     let term = |key: &String| WeightedPodAffinityTerm {
         weight: MAX_AFFINITY_WEIGHT,
         pod_affinity_term: PodAffinityTerm {
@@ -295,7 +295,7 @@ fn add_anti_affinity(cluster: &Cluster<'_>, affinity: &mut Affinity) {
 /// not fit next to the restored data.
 fn add_restore(cluster: &Cluster<'_>, member: &str, restore: &SeedRestore, pod: &mut PodSpec) {
     let jobs = cluster.job_pods();
-    let mut access = Access::to_source(&jobs, &restore.source);
+    let mut access = PodAccess::to_source(&jobs, &restore.source);
     for (key, value) in [
         ("dataDirectory", json!(DATA_DIR)),
         ("name", json!(member)),
@@ -311,9 +311,9 @@ fn add_restore(cluster: &Cluster<'_>, member: &str, restore: &SeedRestore, pod: 
         access.settings["ownBackups"] = json!(format!("{}/{}", cluster.namespace, cluster.name));
     }
     access.add_settings_variable();
-    let Access { mut variables, environment, mut mounts, volumes, .. } = access;
+    let PodAccess { mut env_vars, environment, mut mounts, volumes, .. } = access;
     if cluster.spec.auth.enabled {
-        variables.push(cluster.root_password_variable());
+        env_vars.push(cluster.root_password_variable());
     }
     mounts.extend(base_mounts());
     let container = Container {
@@ -322,7 +322,7 @@ fn add_restore(cluster: &Cluster<'_>, member: &str, restore: &SeedRestore, pod: 
         image_pull_policy: Some(pull_policy(cluster.spec.image.pull_policy).into()),
         command: strings(["metastore-operator"]),
         args: strings(["agent", "restore"]),
-        env: Some(variables),
+        env: Some(env_vars),
         env_from: Some(environment),
         security_context: Some(container_security()),
         volume_mounts: Some(mounts),

@@ -5,7 +5,7 @@ use metastore_operator_api::{MonitorMode, names};
 use serde_json::Value;
 
 use crate::context::{Capabilities, Cluster};
-use crate::parts::{StringMap, matching};
+use crate::parts::{StringMap, label_selector};
 use crate::third_party::{POD_MONITOR, PodMetricsEndpoint, PodMonitorSpec, Relabeling, object};
 
 /// Whether Prometheus is expected to discover the members through our PodMonitor.
@@ -39,7 +39,9 @@ fn pod_monitor(cluster: &Cluster<'_>, name: &str, selector: StringMap, job: &str
         interval: "30s",
         relabelings: relabelings.into(),
     };
-    let spec =
-        PodMonitorSpec { selector: matching(selector), pod_metrics_endpoints: vec![endpoint] };
+    let spec = PodMonitorSpec {
+        selector: label_selector(selector),
+        pod_metrics_endpoints: vec![endpoint],
+    };
     object(POD_MONITOR, ObjectMeta { labels: Some(labels), ..cluster.metadata(name) }, Some(spec))
 }

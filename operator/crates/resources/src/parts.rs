@@ -32,7 +32,6 @@ pub fn annotate(metadata: &mut ObjectMeta, key: &str, value: &str) {
     metadata.annotations.get_or_insert_default().insert(key.to_owned(), value.to_owned());
 }
 
-/// Sets a label.
 pub(crate) fn label(metadata: &mut ObjectMeta, key: &str, value: &str) {
     metadata.labels.get_or_insert_default().insert(key.to_owned(), value.to_owned());
 }
@@ -46,12 +45,12 @@ pub(crate) fn non_empty<T: Clone + Default + PartialEq>(value: &T) -> Option<T> 
     (*value != T::default()).then(|| value.clone())
 }
 
-pub(crate) fn matching(labels: StringMap) -> LabelSelector {
+pub(crate) fn label_selector(labels: StringMap) -> LabelSelector {
     LabelSelector { match_labels: Some(labels), match_expressions: None }
 }
 
 /// The owner reference to one of our custom resources.
-pub(crate) fn controller(kind: &str, name: &str, uid: &str) -> OwnerReference {
+pub(crate) fn controller_reference(kind: &str, name: &str, uid: &str) -> OwnerReference {
     OwnerReference {
         api_version: format!("{GROUP}/{VERSION}"),
         kind: kind.to_owned(),
@@ -66,7 +65,7 @@ pub(crate) fn references(names: &[String]) -> Vec<LocalObjectReference> {
     names.iter().map(|name| LocalObjectReference { name: name.clone() }).collect()
 }
 
-pub(crate) fn variable(name: &str, value: &str) -> EnvVar {
+pub(crate) fn env_var(name: &str, value: &str) -> EnvVar {
     EnvVar { name: name.to_owned(), value: Some(value.to_owned()), value_from: None }
 }
 

@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 use crate::config_file::CLIENT_TLS_DIR;
 use crate::context::{Cluster, Platform};
 use crate::parts::{
-    StringMap, claim_spec, claim_volume, empty_dir_volume, mount, non_empty, read_only_mount,
-    references, secret_volume, strings, to_json, variable, volume,
+    StringMap, claim_spec, claim_volume, empty_dir_volume, env_var, mount, non_empty,
+    read_only_mount, references, secret_volume, strings, to_json, volume,
 };
 
 /// Mount path of the backup volume.
@@ -36,7 +36,6 @@ pub(crate) fn pull_policy(policy: PullPolicy) -> &'static str {
     }
 }
 
-/// Security context of a Pod.
 pub(crate) fn pod_security(platform: &Platform) -> PodSecurityContext {
     let user_id = (!platform.assigns_user_ids).then_some(USER_ID);
     PodSecurityContext {
@@ -77,7 +76,6 @@ pub(crate) fn pod_metadata(
     }
 }
 
-/// Security context of a container.
 pub(crate) fn container_security() -> SecurityContext {
     SecurityContext {
         allow_privilege_escalation: Some(false),
@@ -88,25 +86,25 @@ pub(crate) fn container_security() -> SecurityContext {
 }
 
 /// The settings, variables and mounts that give a container access to scratch space, a store and a cluster.
-pub(crate) struct Access {
+pub(crate) struct PodAccess {
     /// Settings of the agent.
     pub(crate) settings: Value,
     /// Flags of `metastore-history`.
     pub(crate) history_flags: Vec<String>,
-    pub(crate) variables: Vec<EnvVar>,
+    pub(crate) env_vars: Vec<EnvVar>,
     /// Secrets whose keys all become variables.
     pub(crate) environment: Vec<EnvFromSource>,
     pub(crate) mounts: Vec<VolumeMount>,
     pub(crate) volumes: Vec<Volume>,
 }
 
-impl Access {
+impl PodAccess {
     /// Grants access to scratch space and, if given, a store.
     pub(crate) fn new(pods: &JobPods, store: Option<&BackupStore>) -> Self {
         let mut access = Self {
             settings: json!({"scratchDirectory": SCRATCH_DIR}),
             history_flags: Vec::new(),
-            variables: Vec::new(),
+            env_vars: Vec::new(),
             environment: Vec::new(),
             mounts: Vec::new(),
             volumes: Vec::new(),
@@ -122,7 +120,7 @@ impl Access {
     /// Grants access to an artifact, or to a point in time in an archive.
     pub(crate) fn to_source(pods: &JobPods, source: &RestoreSource) -> Self {
         let mut access = Self::new(pods, Some(&source.store));
-        access.settings["artifact"] = source.title().into();
+        access.settings["artifact"] = source.display_name().into();
         if let Some(history) = &source.history {
             access.add_history("--from", &source.store, history);
             access.history_flags.extend(source.at.iter().map(|at| format!("--at={at}")));
@@ -178,14 +176,14 @@ impl Access {
             self.mount_secret("client-tls", &cluster.tls_secrets().client, CLIENT_TLS_DIR);
         }
         if cluster.spec.auth.enabled {
-            self.variables.push(cluster.operator_password_variable("METASTORE_OPERATOR_PASSWORD"));
+            self.env_vars.push(cluster.operator_password_variable("METASTORE_OPERATOR_PASSWORD"));
         }
     }
 
     /// Sets a variable, unless the value is empty.
     pub(crate) fn set(&mut self, name: &str, value: &str) {
         if !value.is_empty() {
-            self.variables.push(variable(name, value));
+            self.env_vars.push(env_var(name, value));
         }
     }
 
@@ -201,7 +199,7 @@ impl Access {
         }
         // Kubernetes would expand `$(NAME)` and `$$`, which a key may contain.
         let value = self.settings.to_string().replace('$', "\\u0024");
-        self.variables.insert(0, variable("METASTORE_AGENT_SETTINGS", &value));
+        self.env_vars.insert(0, env_var("METASTORE_AGENT_SETTINGS", &value));
     }
 
     /// Builds a single-container Pod template with this access. `container` supplies the name and command, and `pod`
@@ -217,7 +215,7 @@ impl Access {
         let container = Container {
             image: Some(platform.operator_image.clone()),
             image_pull_policy: Some("IfNotPresent".into()),
-            env: Some(self.variables),
+            env: Some(self.env_vars),
             env_from: Some(self.environment),
             security_context: Some(container_security()),
             volume_mounts: Some(self.mounts),

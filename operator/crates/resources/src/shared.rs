@@ -17,7 +17,9 @@ use serde_json::Value;
 
 use crate::context::{Capabilities, Cluster};
 use crate::monitoring::{has_pod_monitor, pod_monitors};
-use crate::parts::{StringMap, matching, non_empty, port_number, string_map, strings, to_json};
+use crate::parts::{
+    StringMap, label_selector, non_empty, port_number, string_map, strings, to_json,
+};
 use crate::third_party::{CERTIFICATE, CertificateSpec, Kind, POD_MONITOR, PrivateKey, object};
 
 /// Builds all shared objects. `voters` is the current voter count. Client Services require `is_open_to_clients`.
@@ -151,7 +153,7 @@ fn disruption_budget(cluster: &Cluster<'_>, voters: usize) -> PodDisruptionBudge
     let quorum = i32::try_from(voters / 2 + 1).unwrap_or(i32::MAX);
     let spec = PodDisruptionBudgetSpec {
         min_available: Some(IntOrString::Int(quorum)),
-        selector: Some(matching(cluster.selector())),
+        selector: Some(label_selector(cluster.selector())),
         ..Default::default()
     };
     PodDisruptionBudget { metadata: cluster.metadata(cluster.name), spec: Some(spec), status: None }
@@ -194,7 +196,7 @@ pub(crate) fn ingress_policy(
     rules: Vec<NetworkPolicyIngressRule>,
 ) -> NetworkPolicy {
     let spec = NetworkPolicySpec {
-        pod_selector: Some(matching(selector)),
+        pod_selector: Some(label_selector(selector)),
         policy_types: strings(["Ingress"]),
         ingress: Some(rules),
         egress: None,
@@ -212,12 +214,12 @@ fn tcp_port(number: u16) -> NetworkPolicyPort {
 
 /// The Pods with these labels in the policy's namespace.
 fn pods(labels: StringMap) -> NetworkPolicyPeer {
-    NetworkPolicyPeer { pod_selector: Some(matching(labels)), ..Default::default() }
+    NetworkPolicyPeer { pod_selector: Some(label_selector(labels)), ..Default::default() }
 }
 
 /// All Pods of a namespace.
 fn namespace(name: &str) -> NetworkPolicyPeer {
-    let selector = matching(string_map([("kubernetes.io/metadata.name", name)]));
+    let selector = label_selector(string_map([("kubernetes.io/metadata.name", name)]));
     NetworkPolicyPeer { namespace_selector: Some(selector), ..Default::default() }
 }
 
@@ -230,7 +232,8 @@ fn allowed_clients(cluster: &Cluster<'_>) -> Option<Vec<NetworkPolicyPeer>> {
     ];
     let operator_namespace = &cluster.platform.operator_namespace;
     if !operator_namespace.is_empty() {
-        let operator = matching(string_map([("app.kubernetes.io/name", "metastore-operator")]));
+        let operator =
+            label_selector(string_map([("app.kubernetes.io/name", "metastore-operator")]));
         from.push(NetworkPolicyPeer {
             pod_selector: Some(operator),
             ..namespace(operator_namespace)
@@ -277,7 +280,7 @@ fn certificates(cluster: &Cluster<'_>) -> Vec<Value> {
         return Vec::new();
     };
     let secrets = cluster.tls_secrets();
-    let make = |secret: &str, alt_names: Vec<String>, usages: &[&str]| {
+    let certificate = |secret: &str, alt_names: Vec<String>, usages: &[&str]| {
         let is_address = |name: &String| name.parse::<IpAddr>().is_ok();
         let (ip_addresses, dns_names) = alt_names.into_iter().partition(is_address);
         let spec = CertificateSpec {
@@ -297,7 +300,7 @@ fn certificates(cluster: &Cluster<'_>) -> Vec<Value> {
     };
     let both = ["digital signature", "server auth", "client auth"];
     vec![
-        make(&secrets.server, server_names(cluster), &both),
-        make(&secrets.client, Vec::new(), &["digital signature", "client auth"]),
+        certificate(&secrets.server, server_names(cluster), &both),
+        certificate(&secrets.client, Vec::new(), &["digital signature", "client auth"]),
     ]
 }

@@ -104,7 +104,7 @@ fn config_map(cluster: &Cluster<'_>, member: &str, start: &MemberStart) -> Value
 }
 
 #[test]
-fn a_member_with_defaults() {
+fn default_member() {
     let spec = spec(json!({}));
     let text = with_cluster(&spec, |cluster| {
         let set = stateful_set(cluster, "prod-abcde", "joining", 1, None).unwrap();
@@ -159,7 +159,7 @@ fn custom_anti_affinity_is_merged_with_the_default_spread() {
 }
 
 #[test]
-fn a_member_with_everything() {
+fn member_with_all_options() {
     let spec = secure_spec();
     let store = BackupStore {
         s3: Some(S3Store {
@@ -171,7 +171,7 @@ fn a_member_with_everything() {
         ..BackupStore::default()
     };
     let restore = SeedRestore {
-        source: RestoreSource::of_artifact(store, "data/prod/1/x.db"),
+        source: RestoreSource::from_artifact(store, "data/prod/1/x.db"),
         bump_revision: 1000,
         min_revision: 0,
         is_latest_or_empty: false,
@@ -232,7 +232,7 @@ fn members_accept_plaintext_and_tls_during_peer_tls_migration() {
 }
 
 #[test]
-fn the_shared_objects() {
+fn all_shared_objects() {
     let all = Capabilities { cert_manager: true, prometheus: true };
     let spec = secure_spec();
     let objects = with_cluster(&spec, |cluster| shared_objects(cluster, 3, true, all));
@@ -244,7 +244,7 @@ fn the_shared_objects() {
 }
 
 #[test]
-fn the_jobs_of_a_backup() {
+fn backup_jobs() {
     let spec = secure_spec();
     let store = BackupStore {
         pvc: Some(PvcStore { claim_name: "backups".into(), prefix: String::new() }),
@@ -261,7 +261,7 @@ fn the_jobs_of_a_backup() {
             pods: &cluster.job_pods(),
             platform: cluster.platform,
         };
-        let artifact = RestoreSource::of_artifact(store, "data/prod/1/first.db.zst");
+        let artifact = RestoreSource::from_artifact(store, "data/prod/1/first.db.zst");
         let jobs = [
             builder.backup("first-backup", &artifact, cluster, "prod-abcde"),
             builder.verify("first-verify", &artifact),
@@ -277,7 +277,7 @@ fn the_jobs_of_a_backup() {
 fn restore_pod_matches_the_backup_and_verify_jobs() {
     let store = BackupStore::default();
     let restore = SeedRestore {
-        source: RestoreSource::of_artifact(store, "a"),
+        source: RestoreSource::from_artifact(store, "a"),
         bump_revision: 0,
         min_revision: 0,
         is_latest_or_empty: false,
@@ -313,8 +313,8 @@ fn restore_pod_matches_the_backup_and_verify_jobs() {
                 volumes.find(|volume| volume["name"] == "scratch").cloned()
             };
             for job in [backup, test_restore] {
-                let of_restore = &member["spec"]["initContainers"][0]["resources"];
-                assert_eq!(*of_restore, job["spec"]["containers"][0]["resources"]);
+                let restore_resources = &member["spec"]["initContainers"][0]["resources"];
+                assert_eq!(*restore_resources, job["spec"]["containers"][0]["resources"]);
                 for field in ["serviceAccountName", "imagePullSecrets"] {
                     let or_empty =
                         |pod: &Value| pod["spec"].get(field).cloned().unwrap_or(json!([]));
@@ -572,7 +572,7 @@ fn with_history(mut spec: ClusterSpec, store: Value) -> ClusterSpec {
 }
 
 #[test]
-fn the_objects_of_a_history() {
+fn archiver_manifests() {
     let s3 = json!({"bucket": "b", "prefix": "p/", "endpoint": "http://s3", "credentialsSecretRef": {"name": "keys"}});
     let spec = with_history(secure_spec(), json!({"s3": s3, "encryptionKeyRef": {"name": "age"}}));
     let text = with_cluster(&spec, |cluster| {
@@ -617,20 +617,20 @@ fn each_store_type_maps_to_an_archive_location() {
 #[test]
 fn archiver_restarts_no_member_hibernates_and_is_removed_with_its_field() {
     let without = spec(json!({"hibernated": true}));
-    let kept = with_history(without.clone(), json!({"gcs": {"bucket": "b"}}));
+    let archived = with_history(without.clone(), json!({"gcs": {"bucket": "b"}}));
     assert_eq!(
-        with_cluster(&kept, template_hash).unwrap(),
+        with_cluster(&archived, template_hash).unwrap(),
         with_cluster(&without, template_hash).unwrap()
     );
-    let objects = with_cluster(&kept, |cluster| history_objects(cluster, false, ""));
+    let objects = with_cluster(&archived, |cluster| history_objects(cluster, false, ""));
     assert_eq!(objects[0]["spec"]["replicas"], 0);
-    for (spec, expected) in [(kept, 0), (without, objects.len())] {
+    for (spec, expected) in [(archived, 0), (without, objects.len())] {
         let obsolete = with_cluster(&spec, |cluster| {
             obsolete_objects(cluster, &history_objects(cluster, false, ""), Capabilities::default())
         });
-        let of_history =
+        let archiver_objects =
             obsolete.iter().filter(|object| object["metadata"]["name"] == "prod-history");
-        assert_eq!(of_history.count(), expected);
+        assert_eq!(archiver_objects.count(), expected);
     }
 }
 

@@ -1,6 +1,6 @@
 //! The archiver Deployment, the history status and the `undo` task.
 
-use metastore_operator::testing::{backup_pass, task_pass};
+use metastore_operator::testing::{reconcile_backup_once, reconcile_task_once};
 use metastore_operator_api::UndoStatus;
 
 use super::lifecycle::{spec, three_member_cluster};
@@ -156,7 +156,7 @@ async fn restored_or_reapplied_task_does_not_run_again() {
         let task = serde_json::from_value(recreate(&harness, "metastoretasks/u")).unwrap();
         harness.settle().await;
         assert_eq!(harness.paths("jobs"), [""; 0]);
-        task_pass(&task, &harness.context).await.unwrap();
+        reconcile_task_once(&task, &harness.context).await.unwrap();
         let status = &harness.get("metastoretasks/u")["status"];
         assert_eq!(status["phase"], "Rejected");
         assert!(contains(&status["conditions"][1], &json!({"type": "Ready", "status": "True"})));
@@ -182,7 +182,7 @@ async fn task_with_the_name_of_a_failed_one_is_stalled() {
     assert_eq!(harness.get("metastoretasks/t")["status"]["phase"], "Failed");
     *harness.server.crash_policy.lock() = CrashPolicy::None;
     let task = serde_json::from_value(recreate(&harness, "metastoretasks/t")).unwrap();
-    task_pass(&task, &harness.context).await.unwrap();
+    reconcile_task_once(&task, &harness.context).await.unwrap();
     let status = &harness.get("metastoretasks/t")["status"];
     let stalled = json!({"type": "Stalled", "status": "True", "reason": "AlreadyStarted"});
     assert!(contains(&status["conditions"][3], &stalled), "{status}");
@@ -200,9 +200,11 @@ async fn recreated_backup_keeps_its_artifact_unless_it_is_foreign() {
             "status": {"phase": "Succeeded", "artifact": artifact, "clusterID": "7777"},
         });
         harness.server.world.lock().objects.insert("metastorebackups/b".into(), backup.clone());
-        backup_pass(&serde_json::from_value(backup).unwrap(), &harness.context).await.unwrap();
+        reconcile_backup_once(&serde_json::from_value(backup).unwrap(), &harness.context)
+            .await
+            .unwrap();
         let backup = serde_json::from_value(recreate(&harness, "metastorebackups/b")).unwrap();
-        backup_pass(&backup, &harness.context).await.unwrap();
+        reconcile_backup_once(&backup, &harness.context).await.unwrap();
         assert_eq!(harness.get("metastorebackups/b")["status"]["artifact"] == artifact, is_kept);
         assert_eq!(harness.paths("jobs").is_empty(), is_kept);
     }

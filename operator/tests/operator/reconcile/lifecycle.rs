@@ -7,7 +7,7 @@ use futures::StreamExt;
 use metastore_proto::etcdserverpb as pb;
 
 /// The most passes that a scenario may take, including crashes and faults.
-const SCENARIO_PASSES_MAX: usize = 400;
+const MAX_SCENARIO_PASSES: usize = 400;
 /// Testing every crash point takes minutes, so at an effort of 1 a run covers one of this many shards.
 const SHARDS: u64 = 24;
 
@@ -206,7 +206,7 @@ pub(super) fn spec(world: &mut World) -> &mut Value {
 pub(super) fn has_voters(world: &World, count: usize) -> bool {
     let list = &world.state.list;
     list.len() == count
-        && list.iter().all(|member| !member.is_learner && world.runs(member.id))
+        && list.iter().all(|member| !member.is_learner && world.is_running(member.id))
         && world.all("statefulsets").count() == count
 }
 
@@ -249,7 +249,7 @@ impl Scenario {
     async fn run_with(&self, harness: &Harness, when: &str, mut before_pass: impl FnMut(usize)) {
         let server = &harness.server;
         server.changes.lock().clear();
-        for _ in 0..SCENARIO_PASSES_MAX {
+        for _ in 0..MAX_SCENARIO_PASSES {
             let changes_before = server.changes.lock().len();
             before_pass(changes_before);
             let outcome = harness.try_pass().await;
@@ -324,8 +324,8 @@ async fn lifecycle_survives_a_crash_after_any_single_write() {
         let harness = checkpoint.start(FaultInjector::default()).await;
         scenario.begin(&harness);
         let mut passes = Vec::new();
-        let note = |changes| passes.push((changes, Checkpoint::of(&harness)));
-        scenario.run_with(&harness, "no faults", note).await;
+        let save_checkpoint = |changes| passes.push((changes, Checkpoint::of(&harness)));
+        scenario.run_with(&harness, "no faults", save_checkpoint).await;
         let changes = harness.server.changes.lock().clone();
         let is_in_shard = |(number, _): &(usize, &String)| *number as u64 % shards == shard;
         futures::stream::iter(changes.iter().enumerate().filter(is_in_shard))
@@ -420,7 +420,7 @@ async fn long_running_call_is_sent_once_and_polled() {
         world.at(&path)["status"]["phase"] = json!("Lost");
         id
     };
-    for _ in 0..PASSES_MAX {
+    for _ in 0..MAX_PASSES {
         harness.pass().await;
         let world = harness.server.world.lock();
         let mut list = world.state.list.iter();
@@ -442,7 +442,7 @@ async fn api_errors_are_reported_in_the_status_until_they_clear() {
         found.unwrap().clone()
     };
     let state = harness.server.world.lock().state.clone();
-    for (rejected_method, part, code, reason, words) in [
+    for (rejected_method, part, code, reason, expected) in [
         ("PATCH", "/statefulsets/", 500, "ReconcileFailed", "rejected with 500"),
         ("PATCH", "/statefulsets/", 429, "ReconcileFailed", "rejected with 429"),
         ("GET", "/pods", 503, "ObservationFailed", "rejected with 503"),
@@ -455,7 +455,7 @@ async fn api_errors_are_reported_in_the_status_until_they_clear() {
         let condition = progressing();
         assert_eq!(condition["reason"], reason, "{condition}");
         let message = condition["message"].as_str().unwrap();
-        assert!(message.contains(words), "{message}");
+        assert!(message.contains(expected), "{message}");
         assert_eq!(harness.server.world.lock().state, state);
     }
     harness.server.faults.lock().always_reject = None;

@@ -79,7 +79,6 @@ const UNKNOWN_MEMBER: (Code, &str) = (Code::NotFound, "etcdserver: member not fo
 
 const UNKNOWN_USER: (Code, &str) = (Code::FailedPrecondition, "etcdserver: user name not found");
 
-/// A running member.
 pub(super) struct Running {
     pub(super) id: u64,
     pub(super) address: IpAddr,
@@ -144,7 +143,7 @@ async fn serve(
 ) -> Response {
     let method = request.uri().path().rsplit('/').next().unwrap().to_owned();
     let token = request.headers().get("token").cloned();
-    let body = axum::body::to_bytes(request.into_body(), BODY_BYTES_MAX).await.unwrap();
+    let body = axum::body::to_bytes(request.into_body(), MAX_BODY_BYTES).await.unwrap();
     let is_slow = server.world.lock().slow_method == Some(method.as_str());
     if is_slow {
         *server.slow_calls.lock() += 1;
@@ -203,14 +202,13 @@ fn grpc_error((code, text): (Code, &'static str)) -> Response {
 }
 
 impl World {
-    /// Whether the member is running.
-    pub(super) fn runs(&self, id: u64) -> bool {
+    pub(super) fn is_running(&self, id: u64) -> bool {
         self.running.values().any(|member| member.id == id)
     }
 
     fn running_voters(&self) -> usize {
         let voters = self.state.list.iter().filter(|member| !member.is_learner);
-        voters.filter(|member| self.runs(member.id)).count()
+        voters.filter(|member| self.is_running(member.id)).count()
     }
 
     pub(super) fn has_quorum(&self) -> bool {
@@ -271,7 +269,7 @@ impl World {
         }
         let can_lead = |id: u64| {
             let member = self.state.list.iter().find(|member| member.id == id);
-            member.is_some_and(|member| !member.is_learner) && self.runs(id)
+            member.is_some_and(|member| !member.is_learner) && self.is_running(id)
         };
         if !can_lead(self.state.leader) {
             let mut ids = self.state.list.iter().map(|member| member.id);
@@ -443,7 +441,7 @@ impl World {
     }
 
     fn promote(&mut self, request: &pb::MemberPromoteRequest) -> RpcResult {
-        let is_ready = self.runs(request.id);
+        let is_ready = self.is_running(request.id);
         let mut list = self.state.list.iter_mut();
         let member = list.find(|member| member.id == request.id).ok_or(UNKNOWN_MEMBER)?;
         if !is_ready || !member.is_learner {
@@ -478,7 +476,7 @@ impl World {
             return Err((Code::FailedPrecondition, "etcdserver: not leader"));
         }
         let is_voter = |member: &pb::Member| member.id == request.target_id && !member.is_learner;
-        if !self.state.list.iter().any(is_voter) || !self.runs(request.target_id) {
+        if !self.state.list.iter().any(is_voter) || !self.is_running(request.target_id) {
             return Err((Code::FailedPrecondition, "etcdserver: bad leader transferee"));
         }
         self.state.leader = request.target_id;

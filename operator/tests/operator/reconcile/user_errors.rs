@@ -1,6 +1,6 @@
 //! Mistakes by users and their tools, none of which may lose data.
 
-use metastore_operator::testing::{backup_pass, schedule_pass};
+use metastore_operator::testing::{reconcile_backup_once, reconcile_schedule_once};
 
 use super::lifecycle::{
     condition_is, has_voters, is_restored, restore, run_scenario, spec, three_member_cluster,
@@ -100,7 +100,7 @@ async fn operator_regains_access_after_losing_its_user_or_a_password() {
 }
 
 /// Whether both passwords match their Secrets, and no member still runs the password reset template.
-fn knows_all_passwords(world: &World) -> bool {
+fn passwords_match_secrets(world: &World) -> bool {
     let users = &world.state.auth.users;
     let is_known = |secret: &str, user: &str| {
         let password = &world.object(secret)["data"]["password"];
@@ -119,7 +119,7 @@ async fn cluster_survives_deletion_of_all_secrets() {
         &harness,
         "kubectl delete secret -l metastore.io/cluster=c",
         |world| world.objects.retain(|path, _| !path.starts_with("secrets/")),
-        knows_all_passwords,
+        passwords_match_secrets,
     )
     .await;
 }
@@ -152,7 +152,7 @@ async fn cluster_recovers_from_its_volumes_and_spec() {
         &harness,
         "the typo is corrected",
         |world| spec(world)["image"]["repository"] = json!("a"),
-        knows_all_passwords,
+        passwords_match_secrets,
     )
     .await;
 }
@@ -232,14 +232,14 @@ async fn service_of_another_managed_cluster_is_not_redirected() {
             let task = json!({
                 "apiVersion": "metastore.io/v1alpha1",
                 "kind": "MetaStoreTask",
-                "metadata": {"name": "take", "namespace": "n", "generation": 1},
+                "metadata": {"name": "redirect", "namespace": "n", "generation": 1},
                 "spec": {"clusterRef": {"name": "c"}, "redirectService": {"service": "other"}},
             });
-            let objects = [("services/other", service()), ("metastoretasks/take", task)];
+            let objects = [("services/other", service()), ("metastoretasks/redirect", task)];
             let objects = objects.map(|(path, object)| (path.to_owned(), object));
             world.objects.extend(objects);
         },
-        |world| world.object("metastoretasks/take")["status"]["phase"] == "Failed",
+        |world| world.object("metastoretasks/redirect")["status"]["phase"] == "Failed",
     )
     .await;
     assert_eq!(harness.get("services/other"), service());
@@ -420,7 +420,6 @@ async fn members_keep_their_certificates_when_the_issuer_changes() {
     assert_eq!(harness.get("secrets/c-peer-tls"), before);
 }
 
-/// Its owner wants to keep it.
 #[tokio::test]
 async fn foreign_certificate_is_not_overwritten() {
     let harness = three_member_cluster().await;
@@ -612,18 +611,18 @@ async fn backup_and_restore_work_while_the_spec_is_rolled_back() {
     assert_eq!(previous, None);
     let backup = serde_json::from_value(backup).unwrap();
     harness.server.faults.lock().always_reject = Some(("PATCH", "/jobs/", 403));
-    backup_pass(&backup, &harness.context).await.unwrap();
-    let waits = &harness.get("metastorebackups/b")["status"]["conditions"][0];
-    assert_eq!([&waits["reason"], &waits["message"]], ["JobPending", "rejected with 403"]);
+    reconcile_backup_once(&backup, &harness.context).await.unwrap();
+    let pending = &harness.get("metastorebackups/b")["status"]["conditions"][0];
+    assert_eq!([&pending["reason"], &pending["message"]], ["JobPending", "rejected with 403"]);
     harness.server.faults.lock().always_reject = None;
-    backup_pass(&backup, &harness.context).await.unwrap();
+    reconcile_backup_once(&backup, &harness.context).await.unwrap();
     let container = &harness.get("jobs/b-backup")["spec"]["template"]["spec"]["containers"][0];
     assert_eq!(container["name"], "agent");
     assert_eq!(container["resources"], Value::Null);
 
     // Do not bump the generation, or the operator would retry the bad spec.
     restore(&mut harness.server.world.lock());
-    for _ in 0..3 * PASSES_MAX {
+    for _ in 0..3 * MAX_PASSES {
         harness.try_pass().await;
         if is_restored(&harness.server.world.lock()) {
             return;
@@ -641,7 +640,10 @@ async fn restore_keeps_the_members_until_its_volume_can_be_created() {
     harness.settle().await;
     assert_eq!(harness.paths("statefulsets"), members);
     let status = harness.get("metastoreclusters/c")["status"].to_string();
-    assert!(status.contains("a new volume beside the old ones: rejected with 403"), "{status}");
+    assert!(
+        status.contains("a new volume in addition to the old ones: rejected with 403"),
+        "{status}"
+    );
     harness.server.faults.lock().always_reject = None;
     run_scenario(&harness, "the quota is raised", |_| {}, is_restored).await;
 }
@@ -700,7 +702,7 @@ async fn backup_is_retained_until_the_new_cluster_has_bootstrapped_from_it() {
     }
     let schedule = serde_json::from_value(schedule).unwrap();
     let is_expired = async || {
-        schedule_pass(&schedule, &harness.context).await.unwrap();
+        reconcile_schedule_once(&schedule, &harness.context).await.unwrap();
         let metadata = &harness.get("metastorebackups/old")["metadata"];
         metadata["annotations"][names::EXPIRED_ANNOTATION] == "true"
     };

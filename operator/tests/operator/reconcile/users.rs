@@ -68,26 +68,26 @@ impl Fixture {
 
     async fn may_put(&self, token: &str, key: &'static str) -> bool {
         let put = pb::PutRequest { key: key.into(), ..pb::PutRequest::default() };
-        let put = self.member.client().kv.put(with(token, put)).await;
+        let put = self.member.client().kv.put(authenticated(token, put)).await;
         put.is_ok()
     }
 
     async fn may_read(&self, token: &str, key: &'static str) -> bool {
         let range = pb::RangeRequest { key: key.into(), ..pb::RangeRequest::default() };
-        let range = self.member.client().kv.range(with(token, range)).await;
+        let range = self.member.client().kv.range(authenticated(token, range)).await;
         range.is_ok()
     }
 
     /// Returns the auth revision, which grows with every change to a user or role.
     async fn auth_revision(&self) -> u64 {
         let mut client = AuthClient::new(self.member.client().channel);
-        let request = with(&self.token, pb::AuthStatusRequest {});
+        let request = authenticated(&self.token, pb::AuthStatusRequest {});
         let result = client.auth_status(request).await.unwrap();
         result.into_inner().auth_revision
     }
 }
 
-fn with<T>(token: &str, message: T) -> tonic::Request<T> {
+fn authenticated<T>(token: &str, message: T) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
     let token = token.parse().unwrap();
     request.metadata_mut().insert("token", token);
@@ -150,7 +150,7 @@ async fn manually_created_user_is_left_alone() {
         password: "own".into(),
         ..pb::AuthUserAddRequest::default()
     };
-    client.user_add(with(&fixture.token, user)).await.unwrap();
+    client.user_add(authenticated(&fixture.token, user)).await.unwrap();
     fixture.sync().await;
     assert_eq!(fixture.ready(), (json!("False"), json!("NameConflict")));
     fixture.harness.server.world.lock().objects.remove(USER);

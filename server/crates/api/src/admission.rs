@@ -80,9 +80,6 @@ impl Services {
     }
 
     /// Runs the checks of etcd's interceptors. Returns whether the client requires a leader.
-    ///
-    /// # Errors
-    /// `NotSupportedForLearner`, `InvalidClientAPIVersion` or `NoLeader`.
     fn check(
         &self,
         headers: &HeaderMap,
@@ -174,7 +171,7 @@ struct BytesReservation {
 }
 
 impl Call {
-    /// Reads a request and runs the admission checks. `on_learner` decides whether a learner serves it.
+    /// Reads a request and runs the admission checks. `learner_policy` decides whether a learner serves it.
     ///
     /// # Errors
     /// The error response to send if the request is malformed, over a limit or not permitted.
@@ -183,7 +180,7 @@ impl Call {
         rpc: &'static Rpc,
         request: Request<RequestBody>,
         remote: Option<SocketAddr>,
-        on_learner: fn(&Req) -> bool,
+        learner_policy: fn(&Req) -> bool,
         clients: AllowedClients,
     ) -> Result<(Self, Req), Box<Response<ResponseBody>>> {
         let reject = |status: Status| Box::new(call::failure(status));
@@ -221,10 +218,11 @@ impl Call {
         } else {
             Credentials::None
         };
-        let checked = match services.check(&parts.headers, on_learner(&request), CallType::Unary) {
-            Ok(_) => services.check_client(clients, &credentials).await,
-            Err(error) => Err(error),
-        };
+        let checked =
+            match services.check(&parts.headers, learner_policy(&request), CallType::Unary) {
+                Ok(_) => services.check_client(clients, &credentials).await,
+                Err(error) => Err(error),
+            };
         if let Err(error) = checked {
             let status = Status::from(error);
             counted.end(status.code());
@@ -387,7 +385,7 @@ pub async fn serve_stream<Req, Resp, F>(
     rpc: &'static Rpc,
     request: Request<RequestBody>,
     remote: Option<SocketAddr>,
-    on_learner: fn(&Req) -> bool,
+    learner_policy: fn(&Req) -> bool,
     clients: AllowedClients,
     open: fn(StreamCall, Req) -> F,
 ) -> Response<ResponseBody>
@@ -410,7 +408,7 @@ where
         async move {
             let (metadata, extensions, request) = request.into_parts();
             let headers = metadata.into_headers();
-            let serves_as_learner = on_learner(&request);
+            let serves_as_learner = learner_policy(&request);
             let call = StreamCall::begin(services, headers, extensions, serves_as_learner, clients)
                 .await?;
             open(call, request).await.map(tonic::Response::new)
@@ -423,7 +421,7 @@ where
             .await
     })
     .await;
-    hold(response, reservation)
+    with_reservation(response, reservation)
 }
 
 /// Counts a stream against the client's limit. `None`: the client has no limit.
@@ -442,12 +440,12 @@ pub fn reserve_stream(
 }
 
 /// Keeps a reservation until the stream has ended.
-pub fn hold(
+pub fn with_reservation(
     response: Response<ResponseBody>,
     reservation: Option<Reservation>,
 ) -> Response<ResponseBody> {
     match reservation {
         None => response,
-        Some(reservation) => response.map(|body| body.holding(reservation)),
+        Some(reservation) => response.map(|body| body.with_guard(reservation)),
     }
 }

@@ -61,7 +61,7 @@ impl Session {
     /// Returns the caller's lease, or grants a new one that is never renewed.
     ///
     /// # Errors
-    /// If the lease cannot be granted, for example because the store is full.
+    /// The status of LeaseGrant, such as `database space exceeded`. Return it to the client.
     pub async fn lease(&self, lease: i64) -> Result<i64, Status> {
         if lease != 0 {
             return Ok(lease);
@@ -88,14 +88,18 @@ impl Session {
         self.caller.unary(rpc::DELETE_RANGE.path(), &request).await.map_err(client_status)
     }
 
-    /// Waits until no key under `prefix` was created at or before `created_max`.
+    /// Waits until no key under `prefix` was created at or before `max_create_revision`.
     ///
     /// # Errors
-    /// If a read fails or the watch is cancelled.
-    pub async fn wait_for_older(&self, prefix: &Bytes, created_max: i64) -> Result<(), Status> {
+    /// The status of the failed read or cancelled watch. Return it to the client.
+    pub async fn wait_for_older(
+        &self,
+        prefix: &Bytes,
+        max_create_revision: i64,
+    ) -> Result<(), Status> {
         loop {
             let mut request = first_by_creation(prefix, range_request::SortOrder::Descend);
-            request.max_create_revision = created_max;
+            request.max_create_revision = max_create_revision;
             let response = self.range(request).await?;
             let Some(last) = response.kvs.first() else {
                 return Ok(());

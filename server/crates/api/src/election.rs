@@ -106,11 +106,11 @@ fn leaders(session: Session, prefix: Bytes) -> impl Stream<Item = LeaderResponse
             let revision = header.as_ref().map_or(0, |header| header.revision);
             yield LeaderResponse { header, kv: Some(pair) };
             let mut watch = session.watch(key, Bytes::new(), revision + 1).await;
-            'leads: loop {
+            'tenure: loop {
                 let Ok(Some(response)) = watch.next().await else { return };
                 for event in response.events {
                     if event.r#type == EventType::Delete as i32 {
-                        break 'leads;
+                        break 'tenure;
                     }
                     yield LeaderResponse { header: response.header, kv: event.kv };
                 }

@@ -35,11 +35,11 @@ const FIRST_CHUNK_KEYS: usize = 10;
 const INLINE_KEYS_MAX: i64 = 1000;
 
 /// A learner serves serializable reads.
-pub fn on_learner(request: &RangeRequest) -> bool {
+pub fn serializable_on_learner(request: &RangeRequest) -> bool {
     request.serializable
 }
 
-/// Range.
+/// Handles `KV.Range`.
 ///
 /// # Errors
 /// `InvalidArgument` for an empty key or invalid sort option, `OutOfRange` for a compacted or future revision,
@@ -151,7 +151,6 @@ async fn read_inline(
     .await
 }
 
-/// The number of keys in a range.
 async fn count_keys(
     keyspace: &Arc<Keyspace>,
     key: Bytes,
@@ -191,7 +190,7 @@ async fn reserve_lists<'a>(
     }
 }
 
-/// Put.
+/// Handles `KV.Put`.
 ///
 /// # Errors
 /// `InvalidArgument` for an empty key or an oversized request, `NotFound` for an unknown lease, `ResourceExhausted`
@@ -200,7 +199,7 @@ pub async fn put(call: &Call, request: PutRequest) -> Result<PutResponse, Status
     let keyspace = call.keyspace();
     keyspace.check_quota(quota::put_cost(&request)).await?;
     validate::put(&request)?;
-    let key = traces::is_on().then(|| traces::text(&request.key));
+    let key = traces::is_enabled().then(|| traces::text(&request.key));
     let attributes = || vec![KeyValue::new("key", key.unwrap_or_default())];
     let proposal = pin!(keyspace.propose(request, &call.credentials));
     let mut response = traces::in_span("put", attributes, proposal).await?;
@@ -214,7 +213,7 @@ pub async fn delete_range(
 ) -> Result<DeleteRangeResponse, Status> {
     let keyspace = call.keyspace();
     validate::delete_range(&request)?;
-    let range = traces::is_on().then(|| {
+    let range = traces::is_enabled().then(|| {
         vec![
             KeyValue::new("range_begin", traces::text(&request.key)),
             KeyValue::new("range_end", traces::text(&request.range_end)),
@@ -227,7 +226,7 @@ pub async fn delete_range(
     Ok(response)
 }
 
-/// Txn.
+/// Handles `KV.Txn`.
 ///
 /// # Errors
 /// `InvalidArgument` for duplicate keys or too many operations, or any error of the operations it contains. After
@@ -236,7 +235,7 @@ pub async fn txn(call: &Call, request: TxnRequest) -> Result<TxnResponse, Status
     let keyspace = call.keyspace();
     keyspace.check_quota(quota::txn_cost(&request)).await?;
     validate::txn(&request, keyspace.txn_operations_max())?;
-    let attributes = traces::is_on().then(|| txn_attributes(&request));
+    let attributes = traces::is_enabled().then(|| txn_attributes(&request));
     let attributes = || attributes.unwrap_or_default();
     let mut response = if validate::is_read_only(&request) {
         let handler = pin!(read_only_txn(call, request));
@@ -349,7 +348,7 @@ fn ranges_of(request: &TxnRequest) -> impl Iterator<Item = &RangeRequest> {
 
 /// The attributes of etcd's range span. Only built while tracing is enabled.
 fn range_attributes(request: &RangeRequest) -> impl FnOnce() -> Vec<KeyValue> + use<> {
-    let attributes = traces::is_on().then(|| {
+    let attributes = traces::is_enabled().then(|| {
         vec![
             KeyValue::new("range_begin", traces::text(&request.key)),
             KeyValue::new("range_end", traces::text(&request.range_end)),

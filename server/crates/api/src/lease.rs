@@ -24,7 +24,7 @@ use tonic::{Status, Streaming};
 use tower::service_fn;
 
 use crate::Services;
-use crate::admission::{AllowedClients, Call, StreamCall, hold, reserve_stream};
+use crate::admission::{AllowedClients, Call, StreamCall, reserve_stream, with_reservation};
 
 /// As in etcd, a full store is reported before a missing permission.
 pub async fn grant(
@@ -112,7 +112,7 @@ pub async fn keep_alive(
             .await
     })
     .await;
-    hold(response, reservation)
+    with_reservation(response, reservation)
 }
 
 fn renewals(

@@ -22,7 +22,7 @@ use metastore_telemetry::recent::event;
 use tonic::Status;
 
 use crate::admission::{Call, StreamCall};
-use crate::snapshot::messages_of;
+use crate::snapshot::snapshot_stream;
 
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, RequestError> + Send + 'static,
@@ -110,7 +110,7 @@ pub async fn snapshot(
     event(Level::Info, format!("A client is downloading a snapshot from {id:x}"));
     let engine = call.keyspace().reader().engine();
     let version = call.member().directory.current().snapshot_storage_version();
-    Ok(messages_of(engine, version).boxed())
+    Ok(snapshot_stream(engine, version).boxed())
 }
 
 pub async fn move_leader(

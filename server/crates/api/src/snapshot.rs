@@ -22,7 +22,7 @@ const QUEUED_MESSAGES_MAX: usize = 8;
 
 /// Streams a snapshot of the engine's current state, labelled with this storage version. Dropping the stream cancels
 /// the export.
-pub fn messages_of(
+pub fn snapshot_stream(
     engine: SharedEngine,
     storage_version: String,
 ) -> impl Stream<Item = Result<SnapshotResponse, Status>> {
@@ -32,7 +32,7 @@ pub fn messages_of(
         let mut sender = Sender::new(messages, storage_version);
         match export(&engine, &mut sender) {
             Ok(()) => sender.end(),
-            Err(error) if error.is_abandoned() => {
+            Err(error) if error.is_disconnected() => {
                 tracing::info!("the client disconnected before the database snapshot was complete");
             }
             Err(error) => sender.fail(&error.to_string()),

@@ -20,7 +20,7 @@ use metastore_proto::etcdserverpb::{
 use prost::Message;
 use tonic::Code;
 
-fn read(headers: &[(&'static str, &'static str)], common_name: Option<&str>) -> String {
+fn credentials_of(headers: &[(&'static str, &'static str)], common_name: Option<&str>) -> String {
     let mut map = HeaderMap::new();
     for (name, value) in headers {
         map.append(*name, HeaderValue::from_static(value));
@@ -38,18 +38,18 @@ fn read(headers: &[(&'static str, &'static str)], common_name: Option<&str>) -> 
 
 #[test]
 fn a_token_takes_precedence_over_a_certificate() {
-    assert_eq!(read(&[], None), "nothing");
-    assert_eq!(read(&[("token", "a.1")], None), "token a.1");
+    assert_eq!(credentials_of(&[], None), "nothing");
+    assert_eq!(credentials_of(&[("token", "a.1")], None), "token a.1");
     let both = [("authorization", "Bearer b.2"), ("token", "a.1")];
-    assert_eq!(read(&both, None), "token a.1");
-    assert_eq!(read(&both[..1], Some("alice")), "token Bearer b.2");
-    assert_eq!(read(&[], Some("alice")), "name alice");
+    assert_eq!(credentials_of(&both, None), "token a.1");
+    assert_eq!(credentials_of(&both[..1], Some("alice")), "token Bearer b.2");
+    assert_eq!(credentials_of(&[], Some("alice")), "name alice");
     let gateway = [("grpcgateway-accept", "*/*")];
-    assert_eq!(read(&gateway, Some("alice")), "nothing");
+    assert_eq!(credentials_of(&gateway, Some("alice")), "nothing");
 }
 
 #[test]
-fn waiters_have_the_keys_of_the_go_package() {
+fn waiter_keys_match_the_go_concurrency_package() {
     assert_eq!(waiter_key(b"name/", 0x694d_71dd), "name/694d71dd");
     assert_eq!(waiter_key(b"/", -1), "/-1");
     assert_eq!(waiter_key(b"n/", i64::MIN), "n/-8000000000000000");

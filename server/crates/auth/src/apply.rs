@@ -116,7 +116,7 @@ impl AuthState {
     /// Applies [`Request::Authenticate`], which only issues a token.
     ///
     /// # Errors
-    /// `authentication is not enabled`, `authentication failed, invalid user ID or password`.
+    /// `AuthNotEnabled`, or `AuthFailed` if the user is unknown or has no password. Return it to the client.
     pub fn authenticate(&self, request: &AuthenticateCommand) -> Result<Change, EtcdError> {
         if !self.enabled {
             return Err(EtcdError::AuthNotEnabled);

@@ -72,16 +72,11 @@ impl KeySet {
             return false;
         };
         let end = interval.end.as_deref();
-        let holds_first_key = end.is_none_or(|end| key < end);
+        let contains_first_key = end.is_none_or(|end| key < end);
         match range_end {
             OPEN_END => end.is_none(),
-            _ => holds_first_key && (range_end <= key || end_reaches(end, Some(range_end))),
+            _ => contains_first_key && (range_end <= key || end_reaches(end, Some(range_end))),
         }
-    }
-
-    /// Whether the set is empty.
-    pub fn is_empty(&self) -> bool {
-        self.intervals.is_empty()
     }
 }
 
@@ -152,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_of_permissions_are_checked() {
+    fn permission_ranges_are_validated() {
         assert!(is_valid_range(b"a", b""));
         assert!(is_valid_range(b"a", b"b"));
         assert!(is_valid_range(b"a", b"\0"));

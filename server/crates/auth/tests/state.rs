@@ -42,7 +42,7 @@ impl Store {
             };
         }
         let loaded = AuthState::load(self.rows.clone()).expect("rows that were just written");
-        assert_eq!(loaded, self.state, "the rows are the state");
+        assert_eq!(loaded, self.state, "the stored rows must reproduce the state");
         Ok(tokens)
     }
 
@@ -56,7 +56,7 @@ impl Store {
     }
 
     #[track_caller]
-    fn fails(&mut self, command: Request, expected: EtcdError) {
+    fn assert_fails(&mut self, command: Request, expected: EtcdError) {
         assert_eq!(self.apply(command).err(), Some(expected));
     }
 
@@ -106,7 +106,7 @@ fn role_delete(role: &str) -> Request {
     Request::AuthRoleDelete(AuthRoleDeleteRequest { role: role.to_owned() })
 }
 
-fn permit(role: &str, kind: permission::Type, key: &str, range_end: &str) -> Request {
+fn grant_permission(role: &str, kind: permission::Type, key: &str, range_end: &str) -> Request {
     Request::AuthRoleGrantPermission(AuthRoleGrantPermissionRequest {
         name: role.to_owned(),
         perm: Some(Permission {
@@ -117,7 +117,7 @@ fn permit(role: &str, kind: permission::Type, key: &str, range_end: &str) -> Req
     })
 }
 
-fn forbid(role: &str, key: &str, range_end: &str) -> Request {
+fn revoke_permission(role: &str, key: &str, range_end: &str) -> Request {
     Request::AuthRoleRevokePermission(AuthRoleRevokePermissionRequest {
         role: role.to_owned(),
         key: Bytes::copy_from_slice(key.as_bytes()),
@@ -148,9 +148,9 @@ fn enabled() -> Store {
         grant("root", "root"),
         user_add("alice"),
         role_add("reader-writer"),
-        permit("reader-writer", Read, "r", "s"),
-        permit("reader-writer", Write, "w", "x"),
-        permit("reader-writer", Readwrite, "b", ""),
+        grant_permission("reader-writer", Read, "r", "s"),
+        grant_permission("reader-writer", Write, "w", "x"),
+        grant_permission("reader-writer", Readwrite, "b", ""),
         grant("alice", "reader-writer"),
         enable(),
     ]);
@@ -161,12 +161,12 @@ fn enabled() -> Store {
 fn users_are_added_changed_and_deleted() {
     let mut store = Store::default();
     assert_eq!(store.state.revision, 1);
-    store.fails(user_add(""), UserEmpty);
+    store.assert_fails(user_add(""), UserEmpty);
     store.apply_all([user_add("alice")]);
     assert_eq!(store.state.revision, 2);
-    store.fails(user_add("alice"), UserAlreadyExist);
-    store.fails(change_password("bob", b"x"), UserNotFound);
-    store.fails(user_delete("bob"), UserNotFound);
+    store.assert_fails(user_add("alice"), UserAlreadyExist);
+    store.assert_fails(change_password("bob", b"x"), UserNotFound);
+    store.assert_fails(user_delete("bob"), UserNotFound);
     let user = store.state.user("alice").expect("added");
     assert_eq!(user.record.password, "hash of alice");
 
@@ -192,31 +192,31 @@ fn users_without_password_never_get_one() {
     let user = store.state.user("certificate").expect("added");
     assert!(user.has_no_password() && user.record.password.is_empty());
     store.apply_all([user_add("root"), grant("root", "root"), enable()]);
-    store.fails(authenticate("certificate"), AuthFailed);
+    store.assert_fails(authenticate("certificate"), AuthFailed);
 }
 
 #[test]
 fn roles_are_granted_and_revoked() {
     let mut store = Store::default();
-    store.fails(role_add(""), RoleEmpty);
+    store.assert_fails(role_add(""), RoleEmpty);
     store.apply_all([role_add("b"), role_add("a"), user_add("alice")]);
-    store.fails(role_add("a"), RoleAlreadyExist);
-    store.fails(grant("bob", "a"), UserNotFound);
-    store.fails(grant("alice", "c"), RoleNotFound);
+    store.assert_fails(role_add("a"), RoleAlreadyExist);
+    store.assert_fails(grant("bob", "a"), UserNotFound);
+    store.assert_fails(grant("alice", "c"), RoleNotFound);
     // The role root need not exist.
     store.apply_all([grant("alice", "b"), grant("alice", "root"), grant("alice", "a")]);
     let roles = &store.state.user("alice").expect("added").record.roles;
     assert_eq!(*roles, ["a", "b", "root"]);
     let revision = store.state.revision;
     store.apply_all([grant("alice", "a")]);
-    assert_eq!(store.state.revision, revision, "granting again is no change");
+    assert_eq!(store.state.revision, revision, "granting is idempotent");
 
-    store.fails(revoke("bob", "a"), UserNotFound);
-    store.fails(revoke("alice", "c"), RoleNotGranted);
+    store.assert_fails(revoke("bob", "a"), UserNotFound);
+    store.assert_fails(revoke("alice", "c"), RoleNotGranted);
     store.apply_all([revoke("alice", "root"), role_delete("b")]);
     assert_eq!(store.state.revision, revision + 2);
     assert_eq!(store.state.user("alice").expect("added").record.roles, ["a"]);
-    store.fails(role_delete("b"), RoleNotFound);
+    store.assert_fails(role_delete("b"), RoleNotFound);
     assert_eq!(store.state.role_names().collect::<Vec<_>>(), ["a"]);
 }
 
@@ -224,23 +224,23 @@ fn roles_are_granted_and_revoked() {
 fn permissions_are_granted_replaced_and_revoked() {
     let mut store = Store::default();
     store.apply_all([role_add("a")]);
-    let nothing = Request::AuthRoleGrantPermission(AuthRoleGrantPermissionRequest {
+    let without_permission = Request::AuthRoleGrantPermission(AuthRoleGrantPermissionRequest {
         name: "a".to_owned(),
         perm: None,
     });
-    store.fails(nothing, PermissionNotGiven);
-    store.fails(permit("b", Read, "k", ""), RoleNotFound);
+    store.assert_fails(without_permission, PermissionNotGiven);
+    store.assert_fails(grant_permission("b", Read, "k", ""), RoleNotFound);
     for (key, end) in [("", ""), ("", "\0"), ("k", "k"), ("k", "a")] {
-        store.fails(permit("a", Read, key, end), InvalidAuthMgmt);
+        store.assert_fails(grant_permission("a", Read, key, end), InvalidAuthMgmt);
     }
-    store.fails(forbid("b", "k", ""), RoleNotFound);
-    store.fails(forbid("a", "k", ""), PermissionNotGranted);
+    store.assert_fails(revoke_permission("b", "k", ""), RoleNotFound);
+    store.assert_fails(revoke_permission("a", "k", ""), PermissionNotGranted);
 
     store.apply_all([
-        permit("a", Read, "k", "m"),
-        permit("a", Write, "c", ""),
-        permit("a", Readwrite, "k", "m"),
-        permit("a", Read, "k", "\0"),
+        grant_permission("a", Read, "k", "m"),
+        grant_permission("a", Write, "c", ""),
+        grant_permission("a", Readwrite, "k", "m"),
+        grant_permission("a", Read, "k", "\0"),
     ]);
     let permissions_of_role = |store: &Store| -> Vec<(i32, Bytes, Bytes)> {
         let permissions = store.state.reported_permissions("a").expect("added");
@@ -254,12 +254,12 @@ fn permissions_are_granted_replaced_and_revoked() {
         [row(Write, "c", ""), row(Readwrite, "k", "m"), row(Read, "k", "\0")]
     );
     // Only the first range of a key is replaced by granting it again: etcd's search stops there.
-    store.apply_all([permit("a", Write, "k", "\0")]);
+    store.apply_all([grant_permission("a", Write, "k", "\0")]);
     assert_eq!(permissions_of_role(&store)[3], row(Write, "k", "\0"));
-    store.apply_all([forbid("a", "k", "\0")]);
+    store.apply_all([revoke_permission("a", "k", "\0")]);
     assert_eq!(permissions_of_role(&store), [row(Write, "c", ""), row(Readwrite, "k", "m")]);
 
-    store.apply_all([role_add("root"), permit("root", Read, "x", "")]);
+    store.apply_all([role_add("root"), grant_permission("root", Read, "x", "")]);
     assert_eq!(
         store.state.reported_permissions("root"),
         Some(vec![Permission {
@@ -274,19 +274,19 @@ fn permissions_are_granted_replaced_and_revoked() {
 #[test]
 fn authentication_requires_and_protects_root() {
     let mut store = Store::default();
-    store.fails(enable(), RootUserNotExist);
-    store.fails(authenticate("root"), AuthNotEnabled);
+    store.assert_fails(enable(), RootUserNotExist);
+    store.assert_fails(authenticate("root"), AuthNotEnabled);
     store.apply_all([user_add("root")]);
-    store.fails(enable(), RootRoleNotExist);
+    store.assert_fails(enable(), RootRoleNotExist);
     store.apply_all([grant("root", "root"), role_add("root")]);
     let revision = store.state.revision;
     store.apply_all([enable(), enable()]);
-    assert_eq!(store.state.revision, revision, "enabling takes no revision");
+    assert_eq!(store.state.revision, revision, "enabling does not advance the revision");
 
-    store.fails(user_delete("root"), InvalidAuthMgmt);
-    store.fails(role_delete("root"), InvalidAuthMgmt);
-    store.fails(revoke("root", "root"), InvalidAuthMgmt);
-    store.fails(authenticate("nobody"), AuthFailed);
+    store.assert_fails(user_delete("root"), InvalidAuthMgmt);
+    store.assert_fails(role_delete("root"), InvalidAuthMgmt);
+    store.assert_fails(revoke("root", "root"), InvalidAuthMgmt);
+    store.assert_fails(authenticate("unknown"), AuthFailed);
     assert_eq!(
         store.apply(authenticate("root")),
         Ok(Some(TokenChange::Assign { user: "root".to_owned(), prefix: "letters".to_owned() }))
@@ -372,7 +372,7 @@ fn commands_are_checked_by_the_keys_that_they_touch() {
         // `prev_kv` needs read access.
         (Request::Put(put("w1", 0, true)), denied),
         (Request::Put(put("b", 0, true)), None),
-        // She cannot attach keys to a lease that she could not revoke.
+        // Alice cannot attach keys to a lease that she could not revoke.
         (Request::Put(put("w1", 1, false)), None),
         (Request::Put(put("w1", 2, false)), denied),
         (Request::Put(put("w1", 3, false)), None),
@@ -407,7 +407,7 @@ fn commands_are_checked_by_the_keys_that_they_touch() {
     ];
     let alice = store.identity("alice");
     let root = store.identity("root");
-    let unknown = store.identity("stranger");
+    let unknown = store.identity("unknown");
     for (command, expected) in cases {
         let check = |identity: Option<&Identity>| {
             denial(store.state.check_command(identity, &Leases, &command))

@@ -41,10 +41,8 @@ pub struct Certificate {
     pub(crate) not_before: i64,
     pub(crate) not_after: i64,
     pub(crate) key: PublicKey,
-    /// The subject key identifier.
-    pub(crate) key_id: Option<Vec<u8>>,
-    /// The authority key identifier.
-    pub(crate) issuer_key_id: Option<Vec<u8>>,
+    pub(crate) subject_key_id: Option<Vec<u8>>,
+    pub(crate) authority_key_id: Option<Vec<u8>>,
     pub(crate) signature: Signature,
     /// Version 1 or 2, which have no extensions.
     pub(crate) is_pre_v3: bool,
@@ -73,8 +71,8 @@ impl Certificate {
     /// Parses a DER certificate.
     ///
     /// # Errors
-    /// With an `x509:` message, if it is malformed.
-    pub fn read(der: &[u8]) -> Result<Self, ParseError> {
+    /// [`ParseError::Malformed`]. Reject the certificate.
+    pub fn from_der(der: &[u8]) -> Result<Self, ParseError> {
         let (rest, parsed) = X509Certificate::from_der(der).map_err(malformed)?;
         if !rest.is_empty() {
             return Err(malformed("trailing data"));
@@ -98,7 +96,7 @@ impl Certificate {
                 .and_then(|name| name.as_str().ok())
                 .unwrap_or_default()
                 .to_owned(),
-            serial: significant(parsed.raw_serial()).to_vec(),
+            serial: strip_leading_zeros(parsed.raw_serial()).to_vec(),
             der: CertificateDer::from(der.to_vec()),
             raw_subject: parsed.subject().as_raw().to_vec(),
             raw_issuer: parsed.issuer().as_raw().to_vec(),
@@ -108,8 +106,8 @@ impl Certificate {
                 algorithm: algorithm_at(parsed.public_key().raw, 0)?,
                 bits: parsed.public_key().subject_public_key.data.to_vec(),
             },
-            key_id: None,
-            issuer_key_id: None,
+            subject_key_id: None,
+            authority_key_id: None,
             signature: Signature {
                 algorithm: algorithm_at(der, 1)?,
                 signed: parsed.tbs_certificate.as_ref().to_vec(),
@@ -131,7 +129,6 @@ impl Certificate {
         Ok(certificate)
     }
 
-    /// Applies an extension.
     fn apply_extension(&mut self, extension: &X509Extension<'_>) -> Result<(), ParseError> {
         let is_handled = match extension.parsed_extension() {
             ParsedExtension::BasicConstraints(constraints) => {
@@ -165,12 +162,12 @@ impl Certificate {
                 is_supported
             }
             ParsedExtension::SubjectKeyIdentifier(id) => {
-                self.key_id = Some(id.0.to_vec());
+                self.subject_key_id = Some(id.0.to_vec());
                 false
             }
             ParsedExtension::AuthorityKeyIdentifier(issuer) => {
                 let id = issuer.key_identifier.as_ref();
-                self.issuer_key_id = id.map(|id| id.0.to_vec());
+                self.authority_key_id = id.map(|id| id.0.to_vec());
                 false
             }
             // Policies only matter if a CA requires them, and such CAs are rejected.
@@ -252,7 +249,7 @@ pub(crate) fn seconds(time: UnixTime) -> i64 {
 
 /// Strips the leading zeros of a big-endian number.
 #[must_use]
-pub fn significant(bytes: &[u8]) -> &[u8] {
+pub fn strip_leading_zeros(bytes: &[u8]) -> &[u8] {
     let zeros = bytes.iter().take_while(|byte| **byte == 0).count();
     &bytes[zeros..]
 }
@@ -266,7 +263,7 @@ mod tests {
     fn read_with(extension: CustomExtension) -> Result<Certificate, ParseError> {
         let mut params = CertificateParams::default();
         params.custom_extensions.push(extension);
-        Certificate::read(params.self_signed(&KeyPair::generate().unwrap()).unwrap().der())
+        Certificate::from_der(params.self_signed(&KeyPair::generate().unwrap()).unwrap().der())
     }
 
     /// Errors are logged before the peer is authenticated.

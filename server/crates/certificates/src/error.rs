@@ -2,14 +2,14 @@
 
 use std::fmt;
 
-/// Why a certificate or a key cannot be read, with Go's texts.
+/// An invalid certificate or key, with Go's texts. Not retryable: the input must be fixed.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum ParseError {
     #[error("x509: {0}")]
     Malformed(String),
-    #[error("no certificate authority can be used: the file contains none")]
-    NoAuthority,
+    #[error("the CA bundle contains no certificates")]
+    EmptyBundle,
     #[error("tls: failed to find any PEM data in certificate input")]
     NoCertificate,
     #[error("tls: failed to find any PEM data in key input")]

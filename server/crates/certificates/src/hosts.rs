@@ -12,9 +12,9 @@ impl Certificate {
     /// Verifies that the certificate is valid for this host name or IP address.
     ///
     /// # Errors
-    /// [`VerifyError::Invalid`], listing the names that it is valid for.
+    /// [`VerifyError::Invalid`], listing the names that it is valid for. Fail the handshake.
     pub fn check_host(&self, host: &str) -> Result<(), VerifyError> {
-        if self.is_for(host) {
+        if self.matches_host(host) {
             return Ok(());
         }
         let names = self.dns_names().map(str::to_owned);
@@ -24,8 +24,8 @@ impl Certificate {
             .collect();
         Err(VerifyError::Invalid(if names.is_empty() {
             format!(
-                "certificate is not valid for any names, but wanted to match {host}; the common name does not count, \
-             use alternative names"
+                "certificate is not valid for any names, but wanted to match {host}; the common name is ignored, \
+             use subject alternative names"
             )
         } else {
             format!("certificate is valid for {}, not {host}", names.join(", "))
@@ -34,7 +34,7 @@ impl Certificate {
 
     /// Whether the certificate is valid for this host name or IP address. The common name is ignored.
     #[must_use]
-    pub fn is_for(&self, host: &str) -> bool {
+    pub fn matches_host(&self, host: &str) -> bool {
         let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
         if let Ok(target) = bare.unwrap_or(host).parse::<IpAddr>() {
             return self.names.iter().any(|name| match name {

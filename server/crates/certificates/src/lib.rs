@@ -25,10 +25,10 @@ mod rare_keys;
 mod signatures;
 mod verify;
 
-pub use certificate::{Certificate, Usage, significant};
+pub use certificate::{Certificate, Usage, strip_leading_zeros};
 pub use client::{client_config, server_verifier};
 pub use error::{ParseError, VerifyError};
 pub use handshake::{schemes, verify_tls12, verify_tls13};
 pub use keys::{certified_key, signing_key};
 pub use signatures::PublicKey;
-pub use verify::Authorities;
+pub use verify::TrustStore;

@@ -19,9 +19,6 @@ pub(crate) enum Name {
 
 impl Name {
     /// Converts the names of the supported kinds, skipping others.
-    ///
-    /// # Errors
-    /// If a name is malformed.
     pub(crate) fn all(names: &[GeneralName<'_>]) -> Result<Vec<Self>, ParseError> {
         let mut supported = Vec::new();
         for name in names {
@@ -87,9 +84,6 @@ pub(crate) struct Subtrees {
 
 impl Subtrees {
     /// Parses the extension. Also returns whether all of it is supported.
-    ///
-    /// # Errors
-    /// If a subtree is malformed.
     pub(crate) fn read(constraints: &NameConstraints<'_>) -> Result<(Self, bool), ParseError> {
         let mut is_supported = true;
         let mut read = |subtrees: &Option<Vec<_>>| {
@@ -116,9 +110,6 @@ impl Subtrees {
     }
 
     /// Checks the names of a certificate issued under this CA.
-    ///
-    /// # Errors
-    /// If a name violates the constraints.
     pub(crate) fn check(&self, names: &[Name]) -> Result<(), String> {
         for name in names {
             if name.is_without_domain() {

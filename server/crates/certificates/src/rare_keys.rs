@@ -20,8 +20,8 @@ use rustls::{Error, SignatureAlgorithm, SignatureScheme};
 pub(crate) const SCHEMES: &[SignatureScheme] = &[SignatureScheme::ECDSA_NISTP521_SHA512];
 
 /// All supported key types, for error messages.
-pub(crate) const KINDS: &str =
-    "RSA of 1024 bits or more, nor ECDSA on P-256, P-384 or P-521, nor Ed25519";
+pub(crate) const KEY_TYPES: &str =
+    "RSA of 1024 bits or more, ECDSA on P-256, P-384 or P-521, or Ed25519";
 
 /// Smallest RSA key, as in Go.
 const RSA_BITS_MIN: u32 = 1024;
@@ -54,8 +54,8 @@ fn with_public_key(key: &PrivateKeyDer<'_>) -> Option<PrivateKeyDer<'static>> {
     Some(PrivatePkcs8KeyDer::from(pkcs8.as_bytes().to_vec()).into())
 }
 
-/// Like [`crate::PublicKey::has_signed`]. Returns `None` if the key is not of one of these types.
-pub(crate) fn has_signed(
+/// Like [`crate::PublicKey::verify_signature`]. Returns `None` if the key is not of one of these types.
+pub(crate) fn verify_signature(
     algorithm: &[u8],
     bits: &[u8],
     scheme: SignatureScheme,
@@ -238,12 +238,15 @@ mod tests {
     /// As `openssl ec -no_public` writes it.
     #[test]
     fn a_private_key_without_its_public_key_is_loaded() {
-        const NAME_OF_P256: &[u8] = &[0xa0, 10, 6, 8, 0x2a, 0x86, 0x48, 0xce, 0x3d, 3, 1, 7];
+        const P256_OID: &[u8] = &[0xa0, 10, 6, 8, 0x2a, 0x86, 0x48, 0xce, 0x3d, 3, 1, 7];
         let mut key = vec![0x30, 49, 2, 1, 1, 4, 32];
         key.extend([7; 32]);
-        key.extend(NAME_OF_P256);
+        key.extend(P256_OID);
         let key = PrivateKeyDer::Sec1(key.into());
-        assert!(any_supported_type(&key).is_err(), "ring reads it by now");
+        assert!(
+            any_supported_type(&key).is_err(),
+            "ring now loads this key: remove the workaround"
+        );
         assert!(read(&key).unwrap().public_key().is_some());
     }
 }

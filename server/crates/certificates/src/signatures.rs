@@ -44,9 +44,6 @@ pub(crate) struct Signature {
 
 impl Signature {
     /// Verifies the signature with this key.
-    ///
-    /// # Errors
-    /// If the algorithm is insecure or unknown, or the signature does not match.
     pub(crate) fn check(&self, key: &PublicKey) -> Result<(), String> {
         // Some CAs add NULL parameters where there should be none, and others omit required ones.
         const NULL: &[u8] = &[5, 0];
@@ -56,7 +53,7 @@ impl Signature {
             .find(|(id, _)| strip_null(id.as_ref()) == strip_null(&self.algorithm))
             .map(|(_, scheme)| *scheme)
             .ok_or("x509: the algorithm of its signature is insecure or unknown (SHA-1 and MD5 are not accepted)")?;
-        if key.has_signed(scheme, &self.signed, &self.bytes) {
+        if key.verify_signature(scheme, &self.signed, &self.bytes) {
             Ok(())
         } else {
             Err("x509: it was not signed by this CA".to_owned())
@@ -67,13 +64,18 @@ impl Signature {
 impl PublicKey {
     /// Verifies a signature over `message`. The curve comes from [`Self::algorithm`], not from the scheme.
     #[must_use]
-    pub fn has_signed(&self, scheme: SignatureScheme, message: &[u8], signature: &[u8]) -> bool {
+    pub fn verify_signature(
+        &self,
+        scheme: SignatureScheme,
+        message: &[u8],
+        signature: &[u8],
+    ) -> bool {
         let ring_algorithms = RING.mapping.iter().filter(|(known, _)| *known == scheme);
         ring_algorithms
             .flat_map(|(_, algorithms)| *algorithms)
             .filter(|algorithm| algorithm.public_key_alg_id().as_ref() == self.algorithm)
             .any(|algorithm| algorithm.verify_signature(&self.bits, message, signature).is_ok())
-            || rare_keys::has_signed(&self.algorithm, &self.bits, scheme, message, signature)
+            || rare_keys::verify_signature(&self.algorithm, &self.bits, scheme, message, signature)
                 .unwrap_or(false)
     }
 }

@@ -48,8 +48,8 @@ pub use credentials::{Credentials, needs_login};
 pub use endpoint::DialError;
 pub use options::DialOptions;
 
-use body::{Messages, responses};
-use endpoint::{Endpoint, request, while_receiving};
+use body::{ReplayBuffer, responses};
+use endpoint::{Endpoint, request, with_idle_timeout};
 
 /// Backoff between rounds over all endpoints, as in clientv3.
 const RETRY_BACKOFF: Duration = Duration::from_millis(25);
@@ -62,7 +62,7 @@ const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum retries after `AuthOldRevision`.
 const OLD_REVISION_RETRIES_MAX: u32 = 10;
 /// grpc-go's error prefix for a request that was never sent.
-const UNSENT: &str = "connection error: desc = \"transport: Error while dialing: ";
+const UNSENT_PREFIX: &str = "connection error: desc = \"transport: Error while dialing: ";
 /// Header that makes a leaderless member reject the request immediately instead of holding it until a leader is
 /// elected.
 const REQUIRE_LEADER: &str = "hasleader";
@@ -88,11 +88,11 @@ pub fn forwarded(headers: &HeaderMap) -> HeaderMap {
 
 /// Whether the request failed before any endpoint started reading it, and so had no effect.
 pub fn is_unsent(status: &Status) -> bool {
-    status.message().starts_with(UNSENT)
+    status.message().starts_with(UNSENT_PREFIX)
 }
 
 /// A response, and the endpoint that sent it.
-type Routed = Result<(Response<Body>, Arc<Endpoint>), Status>;
+type RouteResult = Result<(Response<Body>, Arc<Endpoint>), Status>;
 
 /// A client for a cluster. Also usable as the transport of tonic's generated clients. Clones share connections.
 ///
@@ -113,7 +113,7 @@ struct Shared {
     /// The round-robin position.
     next_endpoint: AtomicUsize,
     token: Mutex<Option<HeaderValue>>,
-    /// Serializes logins, which are expensive for the cluster. The value is whether one has got a response.
+    /// Serializes logins, which are expensive for the cluster. The value is whether a login has completed.
     login: tokio::sync::Mutex<bool>,
 }
 
@@ -121,10 +121,10 @@ impl Cluster {
     /// Creates a client for these endpoints (URLs or `host:port`). Connects lazily.
     ///
     /// # Errors
-    /// If an endpoint or the token is invalid.
+    /// A [`DialError`] if an endpoint or the token is invalid. Fix the configuration.
     pub fn new(endpoints: &[String], options: DialOptions) -> Result<Self, DialError> {
         let token = match &options.credentials {
-            Some(Credentials::Token(token)) => Some(header_of(token)?),
+            Some(Credentials::Token(token)) => Some(token_header(token)?),
             _ => None,
         };
         Ok(Self(Arc::new(Shared {
@@ -139,7 +139,7 @@ impl Cluster {
     /// Replaces the endpoints. Those that remain keep their connections.
     ///
     /// # Errors
-    /// If an endpoint is invalid. The old endpoints stay in use.
+    /// A [`DialError`] if an endpoint is invalid. The old endpoints stay in use.
     pub fn replace_endpoints(&self, names: &[String]) -> Result<(), DialError> {
         let before = self.0.endpoints.load_full();
         let mut endpoints = open(names, &self.0.options)?;
@@ -155,10 +155,10 @@ impl Cluster {
     /// Connects to the first reachable endpoint.
     ///
     /// # Errors
-    /// If none is reachable, the error of the last one tried.
+    /// [`DialError::Connect`] of the last endpoint tried, which is safe to retry, or [`DialError::NoEndpoint`].
     pub async fn connect(&self) -> Result<(), DialError> {
         let mut last_error = DialError::NoEndpoint;
-        for endpoint in self.in_order(None) {
+        for endpoint in self.endpoints_by_preference(None) {
             match endpoint.connection.open().await {
                 Ok(_) => {
                     endpoint.has_failed.store(false, Ordering::Relaxed);
@@ -180,11 +180,11 @@ impl Cluster {
     /// Opens a connection for plain HTTP to any endpoint. Returns it with its `host:port`.
     ///
     /// # Errors
-    /// If no endpoint is reachable, the error of the last one tried.
+    /// The I/O error of the last endpoint tried, if none is reachable. Safe to retry.
     pub async fn connect_http(&self) -> io::Result<(BoxedStream, String)> {
         let mut last_error = io::Error::other("no endpoint");
-        for endpoint in self.in_order(None) {
-            let target = endpoint.target.clone().offering(&["http/1.1"]);
+        for endpoint in self.endpoints_by_preference(None) {
+            let target = endpoint.target.clone().with_alpn(&["http/1.1"]);
             match tokio::time::timeout(self.0.options.dial_timeout, target.connect()).await {
                 Ok(Ok(stream)) => return Ok((stream, target.authority)),
                 Ok(Err(error)) => last_error = error,
@@ -194,8 +194,8 @@ impl Cluster {
         Err(last_error)
     }
 
-    /// The endpoints in the order to try them, starting with `first`.
-    fn in_order(&self, first: Option<&str>) -> Vec<Arc<Endpoint>> {
+    /// The endpoints in the order to try them, starting with `preferred`.
+    fn endpoints_by_preference(&self, preferred: Option<&str>) -> Vec<Arc<Endpoint>> {
         let endpoints = self.0.endpoints.load();
         let start = if self.0.options.round_robin {
             self.0.next_endpoint.fetch_add(1, Ordering::Relaxed)
@@ -206,10 +206,10 @@ impl Cluster {
             .map(|step| Arc::clone(&endpoints[(start.wrapping_add(step)) % endpoints.len()]))
             .collect();
         order.sort_by_key(|endpoint| {
-            let is_later = first.is_some_and(|name| endpoint.name != name);
+            let is_fallback = preferred.is_some_and(|name| endpoint.name != name);
             let has_failed = endpoint.has_failed.load(Ordering::Relaxed);
             let is_busy = endpoint.is_busy.load(Ordering::Relaxed);
-            (is_later, has_failed, is_busy)
+            (is_fallback, has_failed, is_busy)
         });
         order
     }
@@ -220,7 +220,7 @@ impl Cluster {
             !endpoint.has_failed.load(Ordering::Relaxed)
                 && Arc::strong_count(&endpoint.watches) == 1
         };
-        let mut endpoints = self.in_order(None);
+        let mut endpoints = self.endpoints_by_preference(None);
         if endpoints.iter().any(is_spare) {
             endpoints.retain(is_spare);
         }
@@ -244,6 +244,7 @@ impl Cluster {
     ///
     /// # Errors
     /// The cluster's status, `Unavailable` if no endpoint responded, or `ResourceExhausted` if a message is too large.
+    /// A write may have been executed unless [`is_unsent`] holds.
     pub async fn unary(
         &self,
         path: &str,
@@ -281,13 +282,13 @@ impl Cluster {
         self.invoke_at(None, path, message).await
     }
 
-    /// Like [`Self::invoke`], but tries `first` first, without a failover timeout.
+    /// Like [`Self::invoke`], but tries `preferred` first, without a failover timeout.
     ///
     /// # Errors
-    /// The cluster's status, `Unavailable` if no endpoint responded, or `Internal` if the response is malformed.
+    /// The cluster's status, `Unavailable` or `Internal`. A write may have been executed unless [`is_unsent`] holds.
     pub async fn invoke_at<Req, Resp>(
         &self,
-        first: Option<&str>,
+        preferred: Option<&str>,
         path: &str,
         message: &Req,
     ) -> Result<Resp, Status>
@@ -296,20 +297,20 @@ impl Cluster {
         Resp: Message + Default,
     {
         let request = request(path, &HeaderMap::new(), one_message(message));
-        let timeout = self.0.options.failover_timeout.filter(|_| first.is_none());
-        decode(self.send_unary(first, timeout, request).await?)
+        let timeout = self.0.options.failover_timeout.filter(|_| preferred.is_none());
+        decode(self.send_unary(preferred, timeout, request).await?)
     }
 
     /// Awaits `response` with an idle timeout. Returns `None` if the cluster sends almost nothing for a full
     /// `timeout`.
-    pub async fn while_receiving<T>(
+    pub async fn with_idle_timeout<T>(
         &self,
         timeout: Duration,
         response: impl Future<Output = T>,
     ) -> Option<T> {
         let endpoints = self.0.endpoints.load_full();
         let received_bytes = || endpoints.iter().map(|endpoint| endpoint.received_bytes()).sum();
-        while_receiving(timeout, received_bytes, response).await
+        with_idle_timeout(timeout, received_bytes, response).await
     }
 
     /// Like [`Self::invoke`], for a request that cannot fail over once sent. Returns `None` if its endpoint transfers
@@ -334,7 +335,7 @@ impl Cluster {
                 .map_or(0, |(endpoint, before)| endpoint.transferred_bytes() - before)
         };
         let response = self.send_unary(None, self.0.options.failover_timeout, request);
-        let response = while_receiving(timeout, bytes, response).await?;
+        let response = with_idle_timeout(timeout, bytes, response).await?;
         Some(response.and_then(decode))
     }
 
@@ -358,11 +359,11 @@ impl Cluster {
     /// Sends a request and returns its single response message.
     async fn send_unary(
         &self,
-        first: Option<&str>,
+        preferred: Option<&str>,
         timeout: Option<Duration>,
         request: Request<Body>,
     ) -> Result<Bytes, Status> {
-        let (response, _) = self.send(first, timeout, request, true).await?;
+        let (response, _) = self.send(preferred, timeout, request, true).await?;
         responses(response).single_message().await
     }
 
@@ -375,22 +376,22 @@ impl Cluster {
         headers: &HeaderMap,
         create: WatchCreateRequest,
     ) -> Result<ClusterWatch, Status> {
-        let (body, until_dropped) = open_stream(&WatchRequest::create(create));
+        let (body, keep_open) = open_stream(&WatchRequest::create(create));
         let request = request(rpc::WATCH.path(), headers, body);
         let timeout = self.0.options.failover_timeout;
         let (response, endpoint) = self.send(None, timeout, request, false).await?;
         Ok(ClusterWatch {
             responses: responses(response),
-            _counted: Arc::clone(&endpoint.watches),
+            _watch_ref: Arc::clone(&endpoint.watches),
             endpoint: (self.endpoint_count() > 1).then_some(endpoint),
-            _until_dropped: until_dropped,
+            _keep_open: keep_open,
         })
     }
 
     /// Opens a server-streaming or bidirectional call.
     ///
     /// # Errors
-    /// The cluster's status, or `Unavailable` if no endpoint responded.
+    /// The cluster's status, or `Unavailable` if no endpoint responded. Reopen the stream if the RPC is idempotent.
     pub async fn stream(
         &self,
         path: &str,
@@ -406,7 +407,7 @@ impl Cluster {
     /// Gets a token if a password is configured and authentication is enabled. Requests also do this on demand.
     ///
     /// # Errors
-    /// `InvalidArgument` if the password is wrong, or `Unavailable` if no endpoint responded.
+    /// `InvalidArgument` for a wrong password, `Unknown` for an unreadable password file, or `Unavailable` (retry).
     pub async fn log_in(&self) -> Result<(), Status> {
         let token = self.0.token.lock().clone();
         self.renew_token(&token).await?;
@@ -428,11 +429,10 @@ impl Cluster {
         let path = rpc::AUTHENTICATE.path();
         let request = request(path, &HeaderMap::new(), one_message(&login));
         let (parts, body) = request.into_parts();
-        let messages = Messages::new(body);
+        let messages = ReplayBuffer::new(body);
         let routed = self.route(None, self.0.options.failover_timeout, &parts, &messages, true);
         let routed = tokio::time::timeout(LOGIN_TIMEOUT, routed).await;
-        let routed =
-            routed.unwrap_or_else(|_| Err(Status::unavailable("no response to the login")));
+        let routed = routed.unwrap_or_else(|_| Err(Status::unavailable("the login timed out")));
         let response = match routed {
             Ok((response, _)) => response,
             Err(status) if EtcdError::AuthNotEnabled.matches(&status) => {
@@ -443,7 +443,7 @@ impl Cluster {
         };
         let response: AuthenticateResponse = decode(responses(response).single_message().await?)?;
         let token =
-            header_of(&response.token).map_err(|error| Status::internal(error.to_string()))?;
+            token_header(&response.token).map_err(|error| Status::internal(error.to_string()))?;
         *self.0.token.lock() = Some(token);
         *has_response = true;
         Ok(true)
@@ -453,13 +453,13 @@ impl Cluster {
     /// response and treats a truncated one as lost. Otherwise returns as soon as the stream starts.
     fn send<'a>(
         &'a self,
-        first: Option<&'a str>,
+        preferred: Option<&'a str>,
         timeout: Option<Duration>,
         request: Request<Body>,
         is_unary: bool,
-    ) -> BoxFuture<'a, Routed> {
+    ) -> BoxFuture<'a, RouteResult> {
         let (mut parts, body) = request.into_parts();
-        let messages = Messages::new(body);
+        let messages = ReplayBuffer::new(body);
         async move {
             // Without a token, the cluster would identify the user by the certificate.
             let may_log_in = self.0.options.credentials.is_some() && self.0.token.lock().is_none();
@@ -473,7 +473,7 @@ impl Cluster {
                 if let Some(token) = &token {
                     parts.headers.insert("token", token.clone());
                 }
-                let routed = self.route(first, timeout, &parts, &messages, is_unary);
+                let routed = self.route(preferred, timeout, &parts, &messages, is_unary);
                 match routed.await {
                     Err(status)
                         if !has_renewed
@@ -500,23 +500,23 @@ impl Cluster {
     /// Tries each endpoint in turn, following the retry policy at the top of this file.
     async fn route(
         &self,
-        first: Option<&str>,
+        preferred: Option<&str>,
         timeout: Option<Duration>,
         parts: &Parts,
-        messages: &Messages,
+        messages: &ReplayBuffer,
         is_unary: bool,
-    ) -> Routed {
+    ) -> RouteResult {
         let path = parts.uri.path();
         let may_retry = is_idempotent(path);
         let deadline = Instant::now() + RETRY_TIME_MAX;
         let mut rounds = 0;
         let mut avoids_leaderless =
-            (is_unary || path == rpc::RANGE_STREAM.path()) && first.is_none();
+            (is_unary || path == rpc::RANGE_STREAM.path()) && preferred.is_none();
         loop {
             let mut last_error = Status::unavailable("there is no address available");
             let mut is_any_leaderless = false;
             let mut is_any_reached = false;
-            let endpoints = self.in_order(first);
+            let endpoints = self.endpoints_by_preference(preferred);
             let count = endpoints.len();
             // A watch on a leaderless member gets no events.
             let requires_leader = path == rpc::WATCH.path() || avoids_leaderless && count > 1;
@@ -524,7 +524,7 @@ impl Cluster {
                 if let Some(chosen) = parts.extensions.get::<ChosenEndpoint>() {
                     chosen.store(Some(Arc::new((endpoint.clone(), endpoint.transferred_bytes()))));
                 }
-                let mut request = Request::from_parts(parts.clone(), messages.for_next_endpoint());
+                let mut request = Request::from_parts(parts.clone(), messages.next_attempt());
                 let headers = request.headers_mut();
                 headers.entry(API_VERSION).or_insert(HeaderValue::from_static("3.7"));
                 if requires_leader {
@@ -547,7 +547,8 @@ impl Cluster {
                 let is_unsent = !is_rejected && is_lost(&status) && messages.cancel_if_unsent();
                 if is_unsent {
                     endpoint.mark_failed();
-                    last_error = Status::unavailable(format!("{UNSENT}{}\"", status.message()));
+                    last_error =
+                        Status::unavailable(format!("{UNSENT_PREFIX}{}\"", status.message()));
                 } else if is_rejected || may_retry && is_lost(&status) {
                     is_any_reached = true;
                     last_error = status;
@@ -599,9 +600,9 @@ pub struct ClusterWatch {
     responses: Responses,
     /// Its endpoint, if there are others to fail over to.
     endpoint: Option<Arc<Endpoint>>,
-    _counted: Arc<()>,
+    _watch_ref: Arc<()>,
     /// Dropping this ends the request stream. Dropping only the responses would leave the watch running on the member.
-    _until_dropped: oneshot::Sender<()>,
+    _keep_open: oneshot::Sender<()>,
 }
 
 impl ClusterWatch {
@@ -616,7 +617,7 @@ impl ClusterWatch {
             biased;
             message = self.responses.next_message() => message,
             Some(()) = OptionFuture::from(endpoint.map(Endpoint::until_failed)) => {
-                return Err(Status::unavailable("its endpoint does not respond"));
+                return Err(Status::unavailable("the watch's endpoint does not respond"));
             }
         };
         match message {
@@ -630,16 +631,16 @@ fn open(names: &[String], options: &DialOptions) -> Result<Vec<Arc<Endpoint>>, D
     names.iter().map(|name| Endpoint::new(name, options).map(Arc::new)).collect()
 }
 
-fn header_of(token: &str) -> Result<HeaderValue, DialError> {
+fn token_header(token: &str) -> Result<HeaderValue, DialError> {
     HeaderValue::from_str(token).map_err(|_| DialError::Token)
 }
 
 /// Returns the body of a stream with one message. It stays open until the sender is dropped.
 fn open_stream(message: &impl Message) -> (Body, oneshot::Sender<()>) {
     let first = stream::once(std::future::ready(frame::encode(message)));
-    let (until_dropped, dropped) = oneshot::channel();
+    let (keep_open, dropped) = oneshot::channel();
     let until_closed = stream::once(dropped).filter_map(|_| std::future::ready(None));
-    (streamed(first.chain(until_closed)), until_dropped)
+    (streamed(first.chain(until_closed)), keep_open)
 }
 
 fn decode<M: Message + Default>(message: Bytes) -> Result<M, Status> {
@@ -833,7 +834,7 @@ mod tests {
         let names = ["a:1", "b:1", "c:1"].map(str::to_owned);
         let cluster = Cluster::new(&names, DialOptions::default()).expect("endpoints");
         let order = || -> Vec<_> {
-            let endpoints = cluster.in_order(None);
+            let endpoints = cluster.endpoints_by_preference(None);
             endpoints.iter().map(|endpoint| endpoint.name.clone()).collect()
         };
         assert_eq!(order(), ["a:1", "b:1", "c:1"]);

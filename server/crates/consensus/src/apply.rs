@@ -3,7 +3,7 @@
 //! ```text
 //! openraft's worker ── chunks ──> apply thread ── StateMachine::apply ── responders
 //!        ^                              │
-//!        └────────── done ──────────────┴── AppliedClock ──> waiting readers
+//!        └────────── done ──────────────┴── AppliedWatermark ──> waiting readers
 //! ```
 
 use std::collections::{BTreeMap, VecDeque};
@@ -116,7 +116,7 @@ impl AppliedTerm {
 
 /// The applied position, which readers can wait on.
 #[derive(Default)]
-pub(crate) struct AppliedClock {
+pub(crate) struct AppliedWatermark {
     term: AtomicU64,
     /// Index of the next entry to apply, or 0 if nothing has been applied.
     next: AtomicU64,
@@ -126,10 +126,10 @@ pub(crate) struct AppliedClock {
     snapshots: AtomicU64,
     waiting: AtomicUsize,
     waiters: Mutex<BTreeMap<(u64, u64), completion::Sender<()>>>,
-    tickets: AtomicU64,
+    next_waiter_id: AtomicU64,
 }
 
-impl AppliedClock {
+impl AppliedWatermark {
     /// Wakes the readers waiting for `position` or less. The position is monotonic.
     pub(crate) fn publish(&self, position: LogPosition) {
         // Index before term: a reader that sees a term also sees at least its first applied index.
@@ -178,8 +178,8 @@ impl AppliedClock {
             return;
         }
         let (sender, receiver) = completion::channel();
-        let ticket = self.tickets.fetch_add(1, Ordering::Relaxed);
-        let key = (index, ticket);
+        let waiter_id = self.next_waiter_id.fetch_add(1, Ordering::Relaxed);
+        let key = (index, waiter_id);
         {
             let mut waiters = self.waiters.lock();
             waiters.insert(key, sender);
@@ -191,7 +191,7 @@ impl AppliedClock {
                 return;
             }
         }
-        let _guard = WaiterGuard { clock: self, key };
+        let _guard = WaiterGuard { watermark: self, key };
         if receiver.await.is_err() {
             std::future::pending::<()>().await;
         }
@@ -200,15 +200,15 @@ impl AppliedClock {
 
 /// Unregisters a waiter on completion or cancellation.
 struct WaiterGuard<'a> {
-    clock: &'a AppliedClock,
+    watermark: &'a AppliedWatermark,
     key: (u64, u64),
 }
 
 impl Drop for WaiterGuard<'_> {
     fn drop(&mut self) {
-        let mut waiters = self.clock.waiters.lock();
+        let mut waiters = self.watermark.waiters.lock();
         if waiters.remove(&self.key).is_some() {
-            self.clock.waiting.store(waiters.len(), Ordering::SeqCst);
+            self.watermark.waiting.store(waiters.len(), Ordering::SeqCst);
         }
     }
 }
@@ -257,7 +257,7 @@ impl Execution {
 /// State of the apply thread.
 struct Applier {
     state_machine: Arc<dyn StateMachine>,
-    clock: Arc<AppliedClock>,
+    watermark: Arc<AppliedWatermark>,
     fatal: Arc<FatalReporter>,
     /// The first failure. Later jobs may already be queued, and must not run.
     failure: OnceLock<String>,
@@ -277,14 +277,14 @@ impl Applier {
             }
             Job::Install { directory, applied } => {
                 let last = applied.position;
-                self.clock.snapshots.fetch_add(1, Ordering::SeqCst);
+                self.watermark.snapshots.fetch_add(1, Ordering::SeqCst);
                 self.state_machine.install_snapshot(&directory, applied).map(|()| last)
             }
         };
         match result {
             Ok(last) => {
                 if let Some(last) = last {
-                    self.clock.publish(last);
+                    self.watermark.publish(last);
                 }
                 Ok(())
             }
@@ -328,11 +328,11 @@ impl StateMachineAdapter {
     pub(crate) fn with_thread(
         state_machine: Arc<dyn StateMachine>,
         log: Arc<dyn EntryLog>,
-        clock: Arc<AppliedClock>,
+        watermark: Arc<AppliedWatermark>,
         fatal: Arc<FatalReporter>,
         counters: Arc<Counters>,
     ) -> io::Result<(Self, std::thread::JoinHandle<()>)> {
-        let mut adapter = Self::inline(state_machine, log, clock, fatal, counters);
+        let mut adapter = Self::inline(state_machine, log, watermark, fatal, counters);
         let (jobs, mut receiver) = mpsc::channel::<(Job, Done)>(CHUNKS_IN_FLIGHT_MAX);
         let unfinished = Arc::new(AtomicUsize::new(0));
         let applier = adapter.applier.clone();
@@ -366,17 +366,17 @@ impl StateMachineAdapter {
     pub(crate) fn inline(
         state_machine: Arc<dyn StateMachine>,
         log: Arc<dyn EntryLog>,
-        clock: Arc<AppliedClock>,
+        watermark: Arc<AppliedWatermark>,
         fatal: Arc<FatalReporter>,
         counters: Arc<Counters>,
     ) -> Self {
         if let Some(position) = state_machine.applied().position {
-            clock.publish(position);
+            watermark.publish(position);
         }
         Self {
             applier: Arc::new(Applier {
                 state_machine: state_machine.clone(),
-                clock,
+                watermark,
                 fatal,
                 failure: OnceLock::new(),
             }),
@@ -418,7 +418,7 @@ impl StateMachineAdapter {
     }
 }
 
-async fn finish(result: oneshot::Receiver<Result<(), StateMachineError>>) -> io::Result<()> {
+async fn wait_for_job(result: oneshot::Receiver<Result<(), StateMachineError>>) -> io::Result<()> {
     match result.await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(error)) => Err(io::Error::other(error)),
@@ -430,7 +430,7 @@ async fn finish(result: oneshot::Receiver<Result<(), StateMachineError>>) -> io:
 struct ResponseGuard {
     responder: Option<ApplyResponder<TypeConfig>>,
     position: LogPosition,
-    clock: Arc<AppliedClock>,
+    watermark: Arc<AppliedWatermark>,
 }
 
 impl ResponseGuard {
@@ -438,7 +438,7 @@ impl ResponseGuard {
         Box::new(move || {
             if let Some(responder) = self.responder.take() {
                 // Publish first: the proposer may read the applied index right away.
-                self.clock.publish(self.position);
+                self.watermark.publish(self.position);
                 responder.send(Applied(Some(self.position)));
             }
         })
@@ -462,12 +462,16 @@ struct Chunk {
 }
 
 impl Chunk {
-    fn push(&mut self, (entry, responder): EntryResponder<TypeConfig>, clock: &Arc<AppliedClock>) {
+    fn push(
+        &mut self,
+        (entry, responder): EntryResponder<TypeConfig>,
+        watermark: &Arc<AppliedWatermark>,
+    ) {
         let position = position(entry.log_id);
         let command = entry.payload.command();
         let bytes = command.as_ref().map_or(0, Bytes::len);
         self.bytes += bytes;
-        clock.payload_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        watermark.payload_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         let payload = match (entry.payload.membership(), command) {
             (Some(membership), command) => {
                 let stored = StoredMembership::new(Some(entry.log_id), membership.clone());
@@ -481,8 +485,11 @@ impl Chunk {
             position,
             payload,
             responder: responder.map(|responder| {
-                let guard =
-                    ResponseGuard { responder: Some(responder), position, clock: clock.clone() };
+                let guard = ResponseGuard {
+                    responder: Some(responder),
+                    position,
+                    watermark: watermark.clone(),
+                };
                 guard.into_responder()
             }),
         });
@@ -518,7 +525,7 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
         let mut in_flight = VecDeque::new();
         let mut chunk = Chunk::default();
         while let Some(item) = entries.next().await {
-            chunk.push(item?, &self.applier.clock);
+            chunk.push(item?, &self.applier.watermark);
             if !chunk.is_full() {
                 continue;
             }
@@ -526,14 +533,14 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
             if in_flight.len() >= CHUNKS_IN_FLIGHT_MAX
                 && let Some(oldest) = in_flight.pop_front()
             {
-                finish(oldest).await?;
+                wait_for_job(oldest).await?;
             }
         }
         if !chunk.entries.is_empty() {
             in_flight.push_back(self.submit(chunk.take_job()).await);
         }
         for result in in_flight {
-            finish(result).await?;
+            wait_for_job(result).await?;
         }
         Ok(())
     }
@@ -564,7 +571,7 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
                 membership: encode_membership(&meta.last_membership),
             },
         };
-        finish(self.submit(job).await).await
+        wait_for_job(self.submit(job).await).await
     }
 
     /// Returns the latest snapshot. A follower continues from the log after installing it, so a snapshot older than

@@ -46,9 +46,9 @@ impl ProposalGate {
         // A command larger than the whole budget runs on its own.
         let bytes = (command_bytes + PROPOSAL_OVERHEAD_BYTES).min(self.bytes_max) as u32;
         if !self.disk_is_behind()
-            && let Ok(reserved) = self.budget.clone().try_acquire_many_owned(bytes)
+            && let Ok(permit) = self.budget.clone().try_acquire_many_owned(bytes)
         {
-            return reserved;
+            return permit;
         }
         // Boxed to keep this rare path out of every proposal's future.
         Box::pin(self.wait(bytes)).await

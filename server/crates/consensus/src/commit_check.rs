@@ -29,7 +29,7 @@ struct Stall {
     /// Heartbeat intervals so far. We count ticks, not time, because a paused leader has not tried anything yet.
     ticks: u32,
     /// Whether a quorum has acknowledged anything on an append connection.
-    was_confirmed: bool,
+    had_lease: bool,
     /// Each voter's replication failure count at the start of the stall.
     failures: BTreeMap<u64, u64>,
 }
@@ -49,8 +49,8 @@ impl CommitCheck {
         let role = leadership.role();
         let committed = leadership.committed();
         let before = self.0.take();
-        let is_confirmed = leadership.is_confirmed(role);
-        let is_idle = is_confirmed && committed == leadership.last_log();
+        let has_lease = leadership.has_lease(role);
+        let is_idle = has_lease && committed == leadership.last_log();
         if is_idle || role.sole_voter || leadership.leader() != Some(options.member_id) {
             return None;
         }
@@ -63,11 +63,11 @@ impl CommitCheck {
                 term: role.term,
                 committed,
                 ticks: 0,
-                was_confirmed: false,
+                had_lease: false,
                 failures: others.map(|voter| (voter, failures(voter))).collect(),
             });
         stall.ticks += 1;
-        stall.was_confirmed |= is_confirmed;
+        stall.had_lease |= has_lease;
         let limit = options.election_timeout * STALL_ELECTION_TIMEOUTS;
         if options.heartbeat_interval * stall.ticks < limit {
             self.0 = Some(stall);
@@ -78,7 +78,7 @@ impl CommitCheck {
         let broken = stall.failures.iter().filter(is_broken).count();
         let voters = membership.voter_ids().count();
         let has_quorum = voters.saturating_sub(broken) > voters / 2;
-        (!stall.was_confirmed || !has_quorum).then_some(role.term)
+        (!stall.had_lease || !has_quorum).then_some(role.term)
     }
 }
 

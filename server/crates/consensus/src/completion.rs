@@ -131,7 +131,7 @@ impl Drop for Batch {
 pub struct Sender<T> {
     slot: Option<Arc<Slot<T>>>,
     /// Released on completion, even if the receiver is gone.
-    _reserved: Option<OwnedSemaphorePermit>,
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
 /// The receiving half of a [`channel`]. Await it for the response.
@@ -160,13 +160,13 @@ pub fn channel<T>() -> (Sender<T>, Receiver<T>) {
     channel_with_permit(None)
 }
 
-/// Like [`channel`], but holds `reserved` until the sender completes or is dropped.
-pub fn channel_with_permit<T>(reserved: Option<OwnedSemaphorePermit>) -> (Sender<T>, Receiver<T>) {
+/// Like [`channel`], but holds `permit` until the sender completes or is dropped.
+pub fn channel_with_permit<T>(permit: Option<OwnedSemaphorePermit>) -> (Sender<T>, Receiver<T>) {
     let slot = Arc::new(Slot {
         mailbox: Mailbox::current(),
         state: Mutex::new(SlotState { response: None, waker: None, abandoned: false }),
     });
-    let sender = Sender { slot: Some(slot.clone()), _reserved: reserved };
+    let sender = Sender { slot: Some(slot.clone()), _permit: permit };
     (sender, Receiver { slot })
 }
 

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
-use crate::apply::{AppliedClock, AppliedTerm, FatalReporter, RaftNode};
+use crate::apply::{AppliedTerm, AppliedWatermark, FatalReporter, RaftNode};
 use crate::backpressure::ProposalGate;
 use crate::completion::{self, Mailbox};
 use crate::counters::{CounterValues, Counters};
@@ -69,7 +69,7 @@ struct Inner {
     options: ConsensusOptions,
     raft: RaftNode,
     leadership: Arc<Leadership>,
-    applied: Arc<AppliedClock>,
+    applied: Arc<AppliedWatermark>,
     peers: Arc<Peers>,
     rounds: ReadIndexRounds,
     counters: Arc<Counters>,
@@ -79,7 +79,7 @@ struct Inner {
     recovery: Arc<RecoveryGate>,
     log: Arc<dyn EntryLog>,
     /// Set once this leader has changed the membership. See [`Consensus::sole_voter_read_index`].
-    has_changed_members: AtomicBool,
+    has_changed_membership: AtomicBool,
     /// Stops the Raft thread when dropped.
     stop: Mutex<Option<oneshot::Sender<()>>>,
     threads: Mutex<Vec<JoinHandle<()>>>,
@@ -133,7 +133,7 @@ impl Consensus {
     /// Like [`Self::start`], with a custom transport. `listeners` is called inside the Raft thread's runtime.
     ///
     /// # Errors
-    /// A [`StartError`] if the options or the storage are invalid, or a thread or listener cannot be created.
+    /// A [`StartError`] if the options or storage are invalid, or a thread or listener cannot be created. Do not retry.
     #[allow(clippy::too_many_arguments)]
     pub fn start_with_transport(
         options: ConsensusOptions,
@@ -160,7 +160,7 @@ impl Consensus {
     /// runtime, and everything stops with that runtime.
     ///
     /// # Errors
-    /// [`StartError::Options`] or [`StartError::Storage`] if the options or the storage are invalid.
+    /// [`StartError::Options`] or [`StartError::Storage`] if the options or the storage are invalid. Do not retry.
     pub async fn start_in_current_runtime(
         options: ConsensusOptions,
         log: impl EntryLog,
@@ -240,7 +240,7 @@ impl Consensus {
                 gate,
                 recovery: node.recovery,
                 log: node.log,
-                has_changed_members: AtomicBool::new(false),
+                has_changed_membership: AtomicBool::new(false),
                 stop: Mutex::new(stop),
                 threads: Mutex::new(threads),
             }),
@@ -286,9 +286,9 @@ impl Consensus {
     /// [`ProposeError::Unknown`] or [`ProposeError::Stopped`], the command may still be committed.
     pub async fn propose(&self, command: Bytes) -> Result<LogPosition, ProposeError> {
         let inner = &*self.inner;
-        self.wait_confirmed().await.map_err(|leader| ProposeError::NotLeader { leader })?;
-        let reserved = inner.gate.enter(command.len()).await;
-        let (responder, response) = completion::channel_with_permit(Some(reserved));
+        self.wait_for_lease().await.map_err(|leader| ProposeError::NotLeader { leader })?;
+        let permit = inner.gate.enter(command.len()).await;
+        let (responder, response) = completion::channel_with_permit(Some(permit));
         inner
             .raft
             .client_write_ff(Command(command), Some(responder))
@@ -300,16 +300,17 @@ impl Consensus {
     /// Like [`Self::propose`], but only if this member is the leader of `term`.
     ///
     /// # Errors
-    /// [`ProposeError::NotLeader`] if it is not. After `Unknown` or `Stopped`, the command may still be committed.
+    /// [`ProposeError::NotLeader`] if it is not, which is safe to retry. After `Unknown` or `Stopped`, the command may
+    /// still be committed.
     pub async fn propose_in_term(
         &self,
         command: Bytes,
         term: Term,
     ) -> Result<LogPosition, ProposeError> {
         let inner = &*self.inner;
-        self.wait_confirmed().await.map_err(|leader| ProposeError::NotLeader { leader })?;
-        let reserved = inner.gate.enter(command.len()).await;
-        let (responder, response) = completion::channel_with_permit(Some(reserved));
+        self.wait_for_lease().await.map_err(|leader| ProposeError::NotLeader { leader })?;
+        let permit = inner.gate.enter(command.len()).await;
+        let (responder, response) = completion::channel_with_permit(Some(permit));
         inner
             .raft
             .write(Command(command))
@@ -352,8 +353,8 @@ impl Consensus {
 
     /// Checks, without calling the core, that this member is a leader with a valid lease. On failure, returns the
     /// leader to redirect to.
-    async fn wait_confirmed(&self) -> Result<(), Option<u64>> {
-        self.wait_leader_ready(Leadership::is_confirmed).await
+    async fn wait_for_lease(&self) -> Result<(), Option<u64>> {
+        self.wait_leader_ready(Leadership::has_lease).await
     }
 
     /// Checks that this member is the leader, and waits until it is `ready`.
@@ -426,7 +427,7 @@ impl Consensus {
             if command.is_empty() { Payload::blank() } else { Payload::normal(Command(command)) };
         let unchanged =
             Precondition::LastMembershipLogId { last_membership_log_id: *before.log_id() };
-        inner.has_changed_members.store(true, Ordering::SeqCst);
+        inner.has_changed_membership.store(true, Ordering::SeqCst);
         let changed = inner.raft.append_membership(after, payload, [unchanged]);
         match tokio::time::timeout(inner.options.change_timeout, changed).await {
             Ok(result) => self.change_result(result),
@@ -477,7 +478,7 @@ impl Consensus {
     /// disables the fast path.
     fn sole_voter_read_index(&self) -> Option<ReadIndex> {
         let inner = &*self.inner;
-        if inner.has_changed_members.load(Ordering::SeqCst) {
+        if inner.has_changed_membership.load(Ordering::SeqCst) {
             return None;
         }
         let role = inner.leadership.role();
@@ -559,7 +560,7 @@ impl Consensus {
     /// Reads and verifies the whole log on disk, calling `throttle` with the size of each read. Blocks.
     ///
     /// # Errors
-    /// `InvalidData` if it is corrupt, which is also reported to [`ConsensusOptions::health`].
+    /// `InvalidData` if it is corrupt, which is also reported to [`ConsensusOptions::health`]. Retry other errors later.
     pub fn verify_log(&self, throttle: &mut dyn FnMut(usize)) -> io::Result<()> {
         self.inner.log.verify(throttle)
     }
@@ -583,8 +584,8 @@ impl Consensus {
     /// nothing if `to` is already the leader.
     ///
     /// # Errors
-    /// [`TransferError::NotLeader`], `BadTarget` or `Unreachable` if the transfer did not start. `TimedOut` or
-    /// `Stopped` if it did not finish.
+    /// [`TransferError::NotLeader`]: retry on the leader. `BadTarget` or `Unreachable`: choose another voter. After
+    /// `TimedOut` or `Stopped`, check which member is the leader.
     pub async fn transfer_leader(&self, to: u64, timeout: Duration) -> Result<(), TransferError> {
         let inner = &*self.inner;
         let started = Instant::now();
@@ -677,9 +678,9 @@ impl Consensus {
         to: u64,
         method: u32,
         body: Bytes,
-        deadline: Duration,
+        timeout: Duration,
     ) -> Result<Bytes, PeerError> {
-        self.inner.peers.call(to, method, body, deadline).await
+        self.inner.peers.call(to, method, body, timeout).await
     }
 
     /// Stops the core, the transport and the apply thread, and closes the log. Does not transfer leadership. Calls in
@@ -715,7 +716,7 @@ impl Consensus {
     /// Like [`Self::read_index`], without the single-member fast path.
     ///
     /// # Errors
-    /// [`ReadIndexError::NoLeader`], `LeaderChanged`, `TimedOut` or `Stopped`.
+    /// [`ReadIndexError::NoLeader`], `LeaderChanged` or `TimedOut`: retry. `Stopped` after shutdown.
     pub async fn quorum_read_index(&self) -> Result<ReadIndex, ReadIndexError> {
         self.inner.rounds.join().await
     }

@@ -23,7 +23,6 @@ pub(crate) struct Counters {
     peers: Mutex<BTreeMap<u64, Arc<PeerCounters>>>,
 }
 
-/// Counters for one peer.
 #[derive(Default)]
 pub(crate) struct PeerCounters {
     pub(crate) entries_sent: AtomicU64,
@@ -167,7 +166,7 @@ impl Counters {
     }
 }
 
-/// A reading of the counters.
+/// A point-in-time copy of the counters.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CounterValues {
     /// Entries appended to this member's log.

@@ -23,13 +23,12 @@ pub trait EntryLog: Send + Sync + 'static {
     /// Reads the entries in `[from, to)`, up to `max_bytes` but at least one.
     ///
     /// # Errors
-    /// `NotFound` if `from` is not in the log, and `InvalidData` if the log is corrupt. Anything else is a disk
-    /// failure.
+    /// `NotFound` if `from` is not in the log. `InvalidData` (corruption) and other I/O errors are fatal.
     fn read(&self, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<LogEntry>>;
     /// Reads and verifies the whole log on disk, calling `throttle` with the size of each read.
     ///
     /// # Errors
-    /// `InvalidData` if the log is corrupt. Anything else is a disk failure.
+    /// `InvalidData` if the log is corrupt and needs a repair. After other I/O errors, retry later.
     fn verify(&self, _throttle: &mut dyn FnMut(usize)) -> io::Result<()> {
         Ok(())
     }

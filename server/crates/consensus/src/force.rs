@@ -25,7 +25,11 @@ const BOOTSTRAP_TERM: u64 = 1;
 ///
 /// # Errors
 /// `InvalidInput` if this member is not in `voters`, or the log's I/O error. Do not start the member.
-pub fn form_cluster(log: &dyn EntryLog, member_id: u64, voters: BTreeSet<u64>) -> io::Result<()> {
+pub fn bootstrap_cluster(
+    log: &dyn EntryLog,
+    member_id: u64,
+    voters: BTreeSet<u64>,
+) -> io::Result<()> {
     let state = log.state();
     if state.last.is_some() {
         return Ok(());
@@ -85,7 +89,7 @@ pub(crate) fn last_stored(state_machine: &dyn StateMachine) -> Option<LogPositio
 /// Does not wait for the writes. Later writes are ordered after them and report any failure.
 ///
 /// # Errors
-/// An I/O error if the stored vote cannot be decoded.
+/// An I/O error if the stored vote cannot be decoded. Do not start the member.
 pub fn align_log(
     log: &dyn EntryLog,
     state_machine: &dyn StateMachine,

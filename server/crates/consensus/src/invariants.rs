@@ -204,7 +204,7 @@ impl EntryLog for Invariants {
     }
 
     fn purge(&self, up_to: LogPosition, done: Completion) {
-        // A snapshot can hold a batch a moment before the state machine reports it as applied.
+        // A snapshot can include a batch shortly before the state machine reports it as applied.
         let snapshot = self.current_snapshot().and_then(|files| files.applied.position);
         let applied = self.applied().position.max(snapshot);
         invariant!(

@@ -17,7 +17,7 @@ use openraft::type_config::alias::{InstantOf, WatchReceiverOf};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::apply::AppliedClock;
+use crate::apply::AppliedWatermark;
 use crate::raft_types::{LogId, StoredMembership, TypeConfig, position};
 use crate::state_machine::LogPosition;
 use crate::status::{ConsensusStatus, PeerProgress};
@@ -30,7 +30,6 @@ pub(crate) fn lease(election_timeout: Duration) -> Duration {
     election_timeout * 5 / 4
 }
 
-/// The last contact with a leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct LeaderContact {
     leader: u64,
@@ -57,7 +56,7 @@ impl Contact {
     }
 
     /// Records a vote granted to another member.
-    pub(crate) fn voted(&self) {
+    pub(crate) fn record_vote(&self) {
         *self.voted_at.lock() = Some(Instant::now());
     }
 
@@ -79,7 +78,7 @@ impl Contact {
     }
 
     /// Time since the last message from a leader, if any.
-    pub(crate) fn silence(&self) -> Option<Duration> {
+    pub(crate) fn since_leader_contact(&self) -> Option<Duration> {
         let last_contact = *self.last_contact.lock();
         last_contact.map(|last_contact| last_contact.at.elapsed())
     }
@@ -108,7 +107,7 @@ pub(crate) struct Leadership {
     server: MetricsReceiver<RaftServerMetrics<TypeConfig>>,
     data: MetricsReceiver<RaftDataMetrics<TypeConfig>>,
     contact: Arc<Contact>,
-    applied: Arc<AppliedClock>,
+    applied: Arc<AppliedWatermark>,
     leader_state: Mutex<LeaderState>,
     /// The last term in which this member started a leadership transfer, or 0.
     transfer_term: AtomicU64,
@@ -134,7 +133,7 @@ impl Leadership {
         server: MetricsReceiver<RaftServerMetrics<TypeConfig>>,
         data: MetricsReceiver<RaftDataMetrics<TypeConfig>>,
         contact: Arc<Contact>,
-        applied: Arc<AppliedClock>,
+        applied: Arc<AppliedWatermark>,
     ) -> Self {
         Self {
             member,
@@ -177,7 +176,7 @@ impl Leadership {
 
     /// Whether this leader's lease is valid. Without it, openraft rejects proposals. On a high-latency link, the next
     /// acknowledgement may still be in flight.
-    pub(crate) fn is_confirmed(&self, role: Role) -> bool {
+    pub(crate) fn has_lease(&self, role: Role) -> bool {
         let lease = lease(self.election_timeout);
         let acked_at = self.data.borrow_watched().last_quorum_acked;
         role.sole_voter || acked_at.is_some_and(|at| openraft::Instant::elapsed(&*at) < lease)
@@ -197,7 +196,6 @@ impl Leadership {
         self.server.borrow_watched().membership_config.clone()
     }
 
-    /// The last entry in the log.
     pub(crate) fn last_log(&self) -> Option<LogPosition> {
         self.data.borrow_watched().last_log.map(position)
     }
@@ -206,7 +204,7 @@ impl Leadership {
         self.data.borrow_watched().snapshot.map(|log_id| log_id.index)
     }
 
-    /// Entries applied since the last snapshot. Both indexes come from the same openraft metrics. [`AppliedClock`]
+    /// Entries applied since the last snapshot. Both indexes come from the same openraft metrics. [`AppliedWatermark`]
     /// advances earlier, and would trigger a new snapshot right after installing one.
     pub(crate) fn entries_since_snapshot(&self) -> u64 {
         let data = self.data.borrow_watched();

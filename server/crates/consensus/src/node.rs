@@ -13,7 +13,7 @@ use rand::RngExt;
 use tokio::sync::{Mutex, Notify, watch};
 use tokio::time::Instant;
 
-use crate::apply::{AppliedClock, FatalReporter, RaftNode, StateMachineAdapter};
+use crate::apply::{AppliedWatermark, FatalReporter, RaftNode, StateMachineAdapter};
 use crate::commit_check::{CommitCheck, step_down};
 use crate::counters::Counters;
 use crate::entry_log::EntryLog;
@@ -34,7 +34,7 @@ use crate::status::ConsensusStatus;
 use crate::transport::confirmation::confirm_recovery;
 use crate::transport::control::{ControlService, method};
 use crate::transport::dialer::{Dialer, Identity, Timeouts};
-use crate::transport::leader_loss::LeaderLoss;
+use crate::transport::leader_loss::LeaderLossDetector;
 use crate::transport::network::NetworkFactory;
 use crate::transport::server::PeerServer;
 use crate::transport::snapshot::SnapshotService;
@@ -74,7 +74,7 @@ pub(crate) struct Parts {
 pub(crate) struct Node {
     pub(crate) raft: RaftNode,
     pub(crate) leadership: Arc<Leadership>,
-    pub(crate) applied: Arc<AppliedClock>,
+    pub(crate) applied: Arc<AppliedWatermark>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) rounds: ReadIndexRounds,
     pub(crate) counters: Arc<Counters>,
@@ -163,12 +163,13 @@ async fn run_election_timer(
                 term_with_leader = role.term;
             }
             // During the leader's lease, a pre-vote would be rejected and only restart this timer.
-            if role.is_leader || contact.silence().is_some() {
+            if role.is_leader || contact.since_leader_contact().is_some() {
                 base = millis(lease(election_timeout));
             }
             let failed = role.term.saturating_sub(term_with_leader + 1).min(FAILED_ELECTIONS_MAX);
             let timeout = Duration::from_millis(base + jitter + failed * (election / 2 + jitter));
-            let contact_ages = contact.silence().into_iter().chain(contact.since_vote());
+            let contact_ages =
+                contact.since_leader_contact().into_iter().chain(contact.since_vote());
             let silence = contact_ages.fold(active_at.elapsed(), Duration::min);
             let remaining = timeout.saturating_sub(silence);
             if remaining.is_zero() {
@@ -217,7 +218,7 @@ impl Node {
             seed_this_thread(seed);
         }
         let counters = Arc::new(Counters::default());
-        let applied = Arc::new(AppliedClock::default());
+        let applied = Arc::new(AppliedWatermark::default());
         let fatal = Arc::new(FatalReporter::new(handler.clone()));
         let invariants = Invariants::new(log, state_machine, fatal.clone(), health.clone())
             .map(Arc::new)
@@ -295,7 +296,7 @@ impl Node {
         let standby = maintain_standby_connections(dialer.clone(), leadership.clone());
         fatal.spawn("the standby connections", standby);
         let server = Arc::new(PeerServer {
-            leader_loss: LeaderLoss {
+            leader_loss: LeaderLossDetector {
                 member: options.member_id,
                 raft: raft.clone(),
                 leadership: leadership.clone(),
@@ -421,7 +422,7 @@ struct PeriodicWork {
     raft: RaftNode,
     leadership: Arc<Leadership>,
     contact: Arc<Contact>,
-    applied: Arc<AppliedClock>,
+    applied: Arc<AppliedWatermark>,
     peers: Arc<Peers>,
     counters: Arc<Counters>,
     fatal: Arc<FatalReporter>,
@@ -430,7 +431,7 @@ struct PeriodicWork {
     /// See [`StateMachineAdapter::single_member`].
     single_member: Arc<AtomicBool>,
     log: Arc<dyn EntryLog>,
-    /// [`AppliedClock::payload_bytes`] when the last snapshot was triggered.
+    /// [`AppliedWatermark::payload_bytes`] when the last snapshot was triggered.
     snapshot_at_bytes: AtomicU64,
     sender: watch::Sender<ConsensusStatus>,
     last_leader: Option<u64>,
@@ -463,7 +464,7 @@ impl PeriodicWork {
             }
             self.log.write_hints();
             let status = self.leadership.status();
-            self.count_leader(&status);
+            self.record_leader_change(&status);
             self.sender.send_if_modified(|published| {
                 let changed = *published != status;
                 if changed {
@@ -575,7 +576,7 @@ impl PeriodicWork {
         self.unacked_heartbeats <= heartbeats
     }
 
-    fn count_leader(&mut self, status: &ConsensusStatus) {
+    fn record_leader_change(&mut self, status: &ConsensusStatus) {
         if let Some(leader) = status.leader
             && self.last_leader != Some(leader)
         {
@@ -601,10 +602,10 @@ impl PeriodicWork {
 
     async fn trigger_snapshot(&self) {
         let bytes = self.applied.payload_bytes();
-        let since = bytes.saturating_sub(self.snapshot_at_bytes.load(Ordering::Relaxed));
+        let new_bytes = bytes.saturating_sub(self.snapshot_at_bytes.load(Ordering::Relaxed));
         let has_enough_entries =
             self.leadership.entries_since_snapshot() >= self.options.snapshot_entries;
-        let is_due = (has_enough_entries && since >= self.options.snapshot_log_bytes)
+        let is_due = (has_enough_entries && new_bytes >= self.options.snapshot_log_bytes)
             || self.log_needs_snapshot()
             || self.leadership.snapshot_requested.load(Ordering::Relaxed);
         // A new snapshot purges the log, but a follower receiving the previous snapshot needs the entries after it. If
@@ -656,7 +657,7 @@ impl PeriodicWork {
         self.peers.prune_removed();
         let Role { is_leader, .. } = self.leadership.role();
         let interval = 2 * self.options.election_timeout;
-        let silent = self.contact.silence().is_none_or(|silence| silence > interval);
+        let silent = self.contact.since_leader_contact().is_none_or(|silence| silence > interval);
         if is_leader || !silent || self.last_ping.elapsed() < interval {
             return;
         }

@@ -49,9 +49,6 @@ pub trait PeerDirectory: Send + Sync + 'static {
 
     /// Whether the member was removed from the cluster. If so, its connections are rejected with that reason.
     fn is_removed(&self, member: u64) -> bool;
-
-    /// Whether it is currently a member.
-    fn is_member(&self, member: u64) -> bool;
 }
 
 /// A connection to another member.

@@ -47,7 +47,7 @@ pub(crate) struct RoundContext {
 
 impl RoundContext {
     /// Counts a failed round. Readers retry when there is no leader, so only errors that reach clients count.
-    fn count(&self, outcome: Result<ReadIndex, ReadIndexError>) {
+    fn count_failure(&self, outcome: Result<ReadIndex, ReadIndexError>) {
         if outcome == Err(ReadIndexError::LeaderChanged) {
             self.counters.read_index_failures.fetch_add(1, Ordering::Relaxed);
         }
@@ -70,7 +70,7 @@ pub(crate) async fn run(context: Arc<RoundContext>, mut receiver: mpsc::Receiver
         let context = context.clone();
         let mut running = Box::pin(async move {
             let outcome = round(&context).await;
-            context.count(outcome);
+            context.count_failure(outcome);
             let _batch = Batch::begin();
             for waiter in waiters {
                 waiter.send(outcome);

@@ -12,7 +12,7 @@ use crate::state_machine::LogPosition;
 pub struct ReadIndex {
     /// A read is linearizable once this position is applied. Pass it to [`crate::Consensus::wait_applied`].
     pub index: Option<LogPosition>,
-    /// Term in which the leader responded.
+    /// The term in which the leader responded.
     pub term: Term,
 }
 

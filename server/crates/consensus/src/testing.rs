@@ -4,7 +4,7 @@
 use std::io;
 use std::sync::Arc;
 
-use crate::apply::{AppliedClock, FatalReporter};
+use crate::apply::{AppliedWatermark, FatalReporter};
 use crate::entry_log::EntryLog;
 use crate::peers::PeerHandler;
 use crate::state_machine::StateMachine;
@@ -33,7 +33,7 @@ pub fn adapters(
     let (adapter, _thread) = StateMachineAdapter::with_thread(
         state_machine,
         log.clone(),
-        Arc::new(AppliedClock::default()),
+        Arc::new(AppliedWatermark::default()),
         Arc::new(FatalReporter::new(handler)),
         Arc::default(),
     )?;

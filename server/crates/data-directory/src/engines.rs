@@ -189,7 +189,8 @@ impl EngineDirectory {
     /// size of each read.
     ///
     /// # Errors
-    /// [`EngineError::Corrupt`] if a file is damaged or missing, or [`EngineError::Io`] if it cannot be read.
+    /// [`EngineError::Corrupt`] if a file is damaged or missing: discard the snapshot. [`EngineError::Io`] may be
+    /// transient.
     pub fn verify(
         &self,
         directory: &Path,
@@ -205,7 +206,7 @@ impl EngineDirectory {
     /// Verifies the files of the live `engine`. Uses a checkpoint, because the engine would read from its caches.
     ///
     /// # Errors
-    /// [`EngineError::Corrupt`] if a file is damaged or missing. Other errors mean that the check could not run.
+    /// [`EngineError::Corrupt`] if a file is damaged or missing, which needs a repair. After other errors, retry later.
     pub fn verify_live(
         &self,
         engine: &dyn Engine,
@@ -270,8 +271,8 @@ impl EngineDirectory {
     /// Returns the newest complete snapshot and deletes all others. Call it only at startup.
     ///
     /// # Errors
-    /// [`EngineError::Io`] if the disk fails, [`EngineError::Corrupt`] if both a snapshot and its marker are damaged,
-    /// or [`EngineError::Storage`] if a snapshot belongs to the other engine.
+    /// [`EngineError::Io`] if the disk fails, [`EngineError::Corrupt`] if both a snapshot and its marker are damaged, or
+    /// [`EngineError::Storage`] if a snapshot belongs to the other engine. Do not start the member.
     pub fn newest_snapshot(&self) -> Result<Option<SnapshotFiles>, EngineError> {
         let root = self.root.join("snapshot");
         let mut newest: Option<SnapshotFiles> = None;

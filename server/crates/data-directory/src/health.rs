@@ -24,10 +24,10 @@ const REPAIRS_MAX: usize = 3;
 const REPAIR_WINDOW_SECONDS: u64 = 60 * 60;
 
 /// Advice for a member that has reached that limit.
-pub(crate) const DISK_KEEPS_FAILING: &str = "this member was repaired 3 times within an hour, so its disk keeps failing: \
+pub(crate) const FAILING_DISK_ADVICE: &str = "this member was repaired 3 times within an hour, so its disk keeps failing: \
     replace the disk, remove the member from the cluster and add it again";
 /// Advice for a member that cannot be repaired.
-pub(crate) const ONLY_COPY: &str = "no other member can repair it, and nothing was deleted: restore a snapshot, or \
+pub(crate) const UNREPAIRABLE_ADVICE: &str = "no other member can repair it, and nothing was deleted: restore a snapshot, or \
     salvage the data as docs/self-healing.md describes";
 
 /// The corrupt part, in order of severity. Repairing one also repairs the less severe ones.
@@ -295,7 +295,7 @@ impl Health {
     /// Records that `--force-new-cluster` has durably made this the only member. Its log is now authoritative.
     ///
     /// # Errors
-    /// An I/O error if the record cannot be written.
+    /// An I/O error if the record cannot be written. Do not start the member.
     pub fn record_forced_new_cluster(&self) -> io::Result<()> {
         self.update(|record| {
             record.repair = None;
@@ -330,22 +330,22 @@ impl Health {
     pub fn problem(&self) -> Option<String> {
         let record = self.record.lock();
         if let Some(Corruption { reason, .. }) = &record.corruption {
-            let next = if record.peer_urls.is_empty() {
+            let advice = if record.peer_urls.is_empty() {
                 "no other member can repair it, and it may not start again: stop all writers and save a snapshot now; \
                  then restore a snapshot, or salvage the data as docs/self-healing.md describes"
             } else if record.is_rate_limited() {
-                DISK_KEEPS_FAILING
+                FAILING_DISK_ADVICE
             } else {
                 "the repair begins when a member with intact storage is the leader"
             };
-            return Some(format!("{CORRUPT}: {next}; the cause: {reason}"));
+            return Some(format!("{CORRUPT}: {advice}; the cause: {reason}"));
         }
         let repair = record.repair.as_ref()?;
-        let next = match repair.step {
+        let advice = match repair.step {
             Step::CatchUp => "it needs a leader to catch up with",
             _ => "it needs a leader that a quorum of the other members confirms",
         };
-        Some(format!("{REPAIRING}: {next}; the cause: {}", repair.reason))
+        Some(format!("{REPAIRING}: {advice}; the cause: {}", repair.reason))
     }
 }
 

@@ -65,7 +65,7 @@ pub fn read(member_directory: &Path) -> io::Result<Option<Identity>> {
 /// Writes the identity durably.
 ///
 /// # Errors
-/// An I/O error if writing or syncing fails.
+/// An I/O error if writing or syncing fails. Do not start the member.
 pub fn write(member_directory: &Path, identity: &Identity) -> io::Result<()> {
     metadata_file::write(&path(member_directory), identity)
 }

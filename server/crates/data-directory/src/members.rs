@@ -50,7 +50,7 @@ impl Directory {
     /// Decodes the directory from the rows of its table.
     ///
     /// # Errors
-    /// [`EngineError::Corrupt`] if a member record is malformed.
+    /// [`EngineError::Corrupt`] if a member record is malformed. The store needs a repair.
     pub fn decode(rows: Vec<(Bytes, Bytes)>) -> Result<Self, EngineError> {
         let mut directory = Self::default();
         for (key, value) in rows {
@@ -203,7 +203,7 @@ mod tests {
         directory.cluster_version = Some("3.7.0".to_owned());
         assert_eq!(directory.check_binary_version(), None);
         directory.cluster_version = Some("3.8.0".to_owned());
-        let text = directory.check_binary_version().expect("refused");
+        let text = directory.check_binary_version().expect("an error");
         assert!(text.starts_with("invalid downgrade; server version is lower"));
     }
 }

@@ -68,7 +68,7 @@ impl EtcdDirectory {
         if log.has_torn_tail {
             tracing::warn!(
                 path = %self.log_directory.display(),
-                "the last record of etcd's log is incomplete: it was never acknowledged and is left out"
+                "the last record of etcd's log is incomplete: it was never acknowledged and is skipped"
             );
         }
         if log.snapshot_index > index + log.entries.len() as u64 {
@@ -81,7 +81,7 @@ impl EtcdDirectory {
         let directory = members_at(index, &log, &self.snapshot_directory(), &database)?;
         let term = match log.term_at {
             Some(term) => term,
-            None => number(&database, "term")?,
+            None => meta_u64(&database, "term")?,
         };
         let member = new_member(&log, (index, term), directory, lease_ttl_min)?;
         Ok((database, member))
@@ -101,8 +101,8 @@ impl EtcdDirectory {
 
     /// Fails if there is etcd data next to MetaStore's, since only the administrator knows which is wanted.
     fn check_no_second_store(&self, wal_directory: Option<&Path>) -> Result<(), ImportError> {
-        let own_log = self.member_directory.join(LOG_DIR);
-        let logs = [&*own_log].into_iter().chain(wal_directory);
+        let default_wal = self.member_directory.join(LOG_DIR);
+        let logs = [&*default_wal].into_iter().chain(wal_directory);
         let mut files: Vec<_> = logs.flat_map(etcd_log_files).collect();
         let database = self.database();
         if database.is_file() {
@@ -156,7 +156,7 @@ impl EtcdDirectory {
 }
 
 /// A number in the `meta` bucket, or 0 if it is missing.
-fn number(database: &BoltFile, name: &str) -> Result<u64, ImportError> {
+fn meta_u64(database: &BoltFile, name: &str) -> Result<u64, ImportError> {
     let stored = database.row("meta", name.as_bytes())?;
     let stored = stored.and_then(|stored| stored.try_into().ok());
     Ok(stored.map_or(0, u64::from_be_bytes))
@@ -164,7 +164,7 @@ fn number(database: &BoltFile, name: &str) -> Result<u64, ImportError> {
 
 /// The last log index applied to the database. 0 for a new database.
 fn consistent_index(database: &BoltFile) -> Result<u64, ImportError> {
-    let index = number(database, "consistent_index")?;
+    let index = meta_u64(database, "consistent_index")?;
     if index > 0 || database.buckets().is_empty() {
         return Ok(index);
     }
@@ -207,9 +207,9 @@ fn new_member(
             }));
         }
     };
-    let mut newest = directory.clone();
-    let entries = translate(entries, &mut newest, lease_ttl_min)?;
-    if !newest.members.contains_key(&log.member_id) {
+    let mut latest_members = directory.clone();
+    let entries = translate(entries, &mut latest_members, lease_ttl_min)?;
+    if !latest_members.members.contains_key(&log.member_id) {
         return Err(ImportError::Rejected(format!(
             "the log belongs to member {:x}, which was removed from the etcd cluster",
             log.member_id
@@ -229,7 +229,7 @@ fn new_member(
             member_id: log.member_id,
             forms_cluster: false,
             log_exists: true,
-            seeds: seeds(&newest),
+            seeds: seeds(&latest_members),
         },
         directory,
         position,
@@ -262,7 +262,7 @@ pub struct ImportAtStart<'a> {
     pub data_directory: &'a Path,
     /// `--wal-dir`; `None`: the log is in the data directory.
     pub wal_directory: Option<&'a Path>,
-    /// The engine that gets the data.
+    /// The engine to import into.
     pub engine: EngineKind,
     /// The minimum lease TTL, in seconds.
     pub lease_ttl_min: i64,
@@ -307,10 +307,10 @@ pub fn import_at_start(options: &ImportAtStart<'_>, is_new: bool) -> Result<(), 
         "found an etcd data directory; importing it"
     );
     let (database, member) = source.read(lease_ttl_min)?;
-    let Imported { numbers } = import(&database, &member, &target, &mut |_| {})?;
+    let Imported { revisions } = import(&database, &member, &target, &mut |_| {})?;
     tracing::info!(
-        revision = numbers.revision,
-        "compact-revision" = numbers.compact_revision,
+        revision = revisions.revision,
+        "compact-revision" = revisions.compact_revision,
         "unapplied-entries" = member.entries.len(),
         took = ?started.elapsed(),
         "imported the etcd data directory"

@@ -18,7 +18,7 @@ use prost::Message;
 use sha2::{Digest, Sha256};
 
 use super::error::ImportError;
-use super::etcd_messages::{EtcdConfChangeContext, EtcdRequest, EtcdVersion2Request, StoredMember};
+use super::etcd_messages::{EtcdConfChangeContext, EtcdRequest, EtcdV2Request, StoredMember};
 use crate::format::etcd_log::{EtcdConfChange, EtcdEntry};
 use metastore_auth::password;
 
@@ -46,7 +46,7 @@ pub fn is_cluster_request(entry: &EtcdEntry) -> bool {
     match &entry.data {
         _ if entry.kind.unwrap_or_default() != NORMAL => true,
         Some(data) if !data.is_empty() => EtcdRequest::read(data.clone()).is_ok_and(|request| {
-            request.version_2.is_some()
+            request.v2.is_some()
                 || request.cluster_version_set.is_some()
                 || request.member_attributes_set.is_some()
         }),
@@ -73,7 +73,7 @@ pub fn translate(
             NORMAL if data.is_empty() => peer::EntryPayload::default(),
             NORMAL => command(request(data, index, lease_ttl_min)?, directory),
             CONF_CHANGE => conf_change(data, index, directory)?,
-            _ => return Err(unknown(index, "a joint consensus change")),
+            _ => return Err(unsupported_entry(index, "a joint consensus change")),
         };
         translated.push(LogEntry {
             // etcd counts entries from 1, openraft from 0.
@@ -107,7 +107,7 @@ fn command(command: Command, directory: &mut Directory) -> peer::EntryPayload {
     peer::EntryPayload { command: Some(command.encode_to_vec().into()), membership: None }
 }
 
-fn unknown(index: u64, what: &str) -> ImportError {
+fn unsupported_entry(index: u64, what: &str) -> ImportError {
     ImportError::Rejected(format!(
         "entry {index} of etcd's log cannot be imported: it is {what}; start etcd once more on this directory and \
          stop it with SIGTERM, or restore a snapshot"
@@ -115,13 +115,13 @@ fn unknown(index: u64, what: &str) -> ImportError {
 }
 
 fn request(data: Bytes, index: u64, lease_ttl_min: i64) -> Result<Command, ImportError> {
-    let request =
-        EtcdRequest::read(data).map_err(|error| unknown(index, &format!("damaged ({error})")))?;
+    let request = EtcdRequest::read(data)
+        .map_err(|error| unsupported_entry(index, &format!("damaged ({error})")))?;
     let has_no_effect = request.has_no_effect();
     let auth_change = auth_request(&request, index)?;
     let header = request.header.unwrap_or_default();
-    let translated = if let Some(request) = request.version_2 {
-        version_2_request(&request, index)?
+    let translated = if let Some(request) = request.v2 {
+        v2_request(&request, index)?
     } else if let Some(put) = request.put {
         Some(Request::Put(put))
     } else if let Some(delete) = request.delete_range {
@@ -160,7 +160,7 @@ fn request(data: Bytes, index: u64, lease_ttl_min: i64) -> Result<Command, Impor
     } else if let Some(change) = auth_change {
         Some(change)
     } else {
-        return Err(unknown(index, "a request of an unknown kind"));
+        return Err(unsupported_entry(index, "a request of an unknown kind"));
     };
     Ok(Command {
         keyspace: 0,
@@ -173,11 +173,9 @@ fn request(data: Bytes, index: u64, lease_ttl_min: i64) -> Result<Command, Impor
 }
 
 /// Translates a v2 request. Returns `None` for v2 keys, which MetaStore does not support.
-fn version_2_request(
-    request: &EtcdVersion2Request,
-    index: u64,
-) -> Result<Option<Request>, ImportError> {
-    let damaged = |error: &dyn std::fmt::Display| unknown(index, &format!("damaged ({error})"));
+fn v2_request(request: &EtcdV2Request, index: u64) -> Result<Option<Request>, ImportError> {
+    let damaged =
+        |error: &dyn std::fmt::Display| unsupported_entry(index, &format!("damaged ({error})"));
     let path = request.path.strip_prefix("/0/").unwrap_or_default();
     if request.method != "PUT" {
         return Ok(None);
@@ -202,7 +200,8 @@ fn version_2_request(
 
 /// Translates an auth change.
 fn auth_request(request: &EtcdRequest, index: u64) -> Result<Option<Request>, ImportError> {
-    let damaged = |error: &dyn std::fmt::Display| unknown(index, &format!("damaged ({error})"));
+    let damaged =
+        |error: &dyn std::fmt::Display| unsupported_entry(index, &format!("damaged ({error})"));
     let request_id = request.header.as_ref().map_or(0, |header| header.id);
     // etcd logs the password hash in base64, but etcd 3.4 logs the password itself.
     let password_hash = |user: &str, hash: &str, password: &str| {
@@ -251,7 +250,8 @@ fn conf_change(
     index: u64,
     directory: &mut Directory,
 ) -> Result<peer::EntryPayload, ImportError> {
-    let damaged = |error: &dyn std::fmt::Display| unknown(index, &format!("damaged ({error})"));
+    let damaged =
+        |error: &dyn std::fmt::Display| unsupported_entry(index, &format!("damaged ({error})"));
     let change = EtcdConfChange::decode(data).map_err(|error| damaged(&error))?;
     let id = change.node_id.unwrap_or_default();
     let context = change.context.unwrap_or_default();
@@ -274,7 +274,7 @@ fn conf_change(
             Change::Add(MemberRecord { is_learner: kind == ADD_LEARNER, ..member })
         }
         REMOVE => Change::Remove(id),
-        _ => return Err(unknown(index, "a membership change of an unknown kind")),
+        _ => return Err(unsupported_entry(index, "a membership change of an unknown kind")),
     };
     // etcd validates a change again when applying it, and a rejected one is a no-op.
     if directory.check_change(&change, usize::MAX).is_err() {

@@ -32,23 +32,23 @@ pub fn members_at(
     database: &BoltFile,
 ) -> Result<Directory, ImportError> {
     let snapshot = EtcdSnapshot::newest(snapshot_directory, index)?.unwrap_or_default();
-    let mut replayed = match snapshot.index {
+    let mut from_log = match snapshot.index {
         0 => Directory::default(),
         _ => read_v2_store(&snapshot)?,
     };
     let next = snapshot.index + 1;
     let covered = log.earlier.partition_point(|entry| entry.index < Some(next));
-    translate(&log.earlier[covered..], &mut replayed, 0)?;
+    translate(&log.earlier[covered..], &mut from_log, 0)?;
     let log_range = log.first_index..=log.last_index;
     if next > index || (log_range.contains(&next) && log_range.contains(&index)) {
-        return Ok(replayed);
+        return Ok(from_log);
     }
     // The database came from another member and is ahead of the log. Take the membership from it, and the newer names
     // and URLs from the log.
     let mut directory = read_members(database)?;
     for member in directory.members.values_mut() {
-        if let Some(replayed) = replayed.members.remove(&member.id) {
-            *member = MemberRecord { is_learner: member.is_learner, ..replayed };
+        if let Some(from_log) = from_log.members.remove(&member.id) {
+            *member = MemberRecord { is_learner: member.is_learner, ..from_log };
         }
     }
     Ok(directory)

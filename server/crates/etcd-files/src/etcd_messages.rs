@@ -98,7 +98,7 @@ pub fn member_key(id: u64) -> String {
 
 /// `etcdserverpb.Request`, a v2 request. etcd 3.4 and 3.5 use it to publish member attributes and the cluster version.
 #[derive(Clone, PartialEq, Message)]
-pub struct EtcdVersion2Request {
+pub struct EtcdV2Request {
     /// `PUT`, `POST`, `DELETE`, `QGET` or `SYNC`.
     #[prost(string, tag = "2")]
     pub method: String,
@@ -119,7 +119,7 @@ pub struct EtcdRequest {
     pub header: Option<EtcdRequestHeader>,
     /// A v2 request.
     #[prost(message, optional, tag = "2")]
-    pub version_2: Option<EtcdVersion2Request>,
+    pub v2: Option<EtcdV2Request>,
     /// Range; has no effect.
     #[prost(message, optional, tag = "3")]
     pub range: Option<pb::RangeRequest>,
@@ -225,11 +225,11 @@ impl EtcdRequest {
     /// method field does not parse as the message with the same tag.
     ///
     /// # Errors
-    /// [`DecodeError`] if the data is neither kind of request.
+    /// [`DecodeError`] if the data is neither kind of request. Treat the entry as corrupt.
     pub fn read(data: Bytes) -> Result<Self, DecodeError> {
-        Self::decode(data.clone()).or_else(|error| match EtcdVersion2Request::decode(data) {
+        Self::decode(data.clone()).or_else(|error| match EtcdV2Request::decode(data) {
             Ok(request) if request.path.starts_with('/') || request.method == "SYNC" => {
-                Ok(Self { version_2: Some(request), ..Self::default() })
+                Ok(Self { v2: Some(request), ..Self::default() })
             }
             _ => Err(error),
         })

@@ -194,7 +194,7 @@ impl EtcdOutput {
 }
 
 fn to_json(value: &impl serde::Serialize) -> Vec<u8> {
-    serde_json::to_vec(value).expect("strings and numbers are JSON")
+    serde_json::to_vec(value).expect("serialization cannot fail")
 }
 
 fn build_failed(error: BuildError) -> ImportError {
@@ -205,7 +205,7 @@ fn build_failed(error: BuildError) -> ImportError {
 ///
 /// # Errors
 /// [`ImportError::Io`] if it cannot be created or synced.
-pub fn make_directory(path: &Path) -> Result<(), ImportError> {
+pub fn create_directory(path: &Path) -> Result<(), ImportError> {
     use std::os::unix::fs::DirBuilderExt;
     fs::DirBuilder::new()
         .recursive(true)

@@ -24,7 +24,7 @@ use crate::format::{BoltBuilder, BuildError, Layout, PageSink};
 pub(super) const AUTH_ENABLED_ROW: &[u8] = b"enabled";
 /// The row of the auth revision.
 pub(super) const AUTH_REVISION_ROW: &[u8] = b"revision";
-/// Rows of users, rows of roles.
+/// The key prefixes of user and role rows.
 pub(super) const AUTH_USER_PREFIX: &[u8] = b"user/";
 pub(super) const AUTH_ROLE_PREFIX: &[u8] = b"role/";
 /// The row of the member table that names the version to which the cluster is being downgraded.
@@ -35,7 +35,7 @@ const AUTH_REVISION_FIRST: u64 = 1;
 /// Value that etcd stores for a removed member.
 const REMOVED: &[u8] = b"removed";
 
-/// Why an export ended early.
+/// Why an export failed. Discard the partial output.
 #[derive(Debug, thiserror::Error)]
 pub enum ExportError {
     /// The engine failed.
@@ -48,7 +48,7 @@ pub enum ExportError {
 
 impl ExportError {
     /// Whether the receiver disconnected.
-    pub fn is_abandoned(&self) -> bool {
+    pub fn is_disconnected(&self) -> bool {
         matches!(self, Self::Build(BuildError::Sink(error)) if error.kind() == io::ErrorKind::BrokenPipe)
     }
 }
@@ -61,7 +61,7 @@ pub trait FileReceiver {
     /// Any error aborts the export. Return [`io::ErrorKind::BrokenPipe`] if the consumer is gone.
     fn begin(&mut self, file_bytes: u64) -> io::Result<()>;
 
-    /// The next bytes of the file.
+    /// Receives the next bytes of the file.
     ///
     /// # Errors
     /// Any error aborts the export. Return [`io::ErrorKind::BrokenPipe`] if the consumer is gone.
@@ -133,8 +133,8 @@ impl SmallBuckets {
 
     fn add_members(&mut self, directory: &Directory) {
         for member in directory.members.values() {
-            let stored = serde_json::to_vec(&StoredMember::from(member))
-                .expect("strings and numbers are JSON");
+            let stored =
+                serde_json::to_vec(&StoredMember::from(member)).expect("serialization cannot fail");
             self.put("members", member_key(member.id).as_bytes(), stored);
         }
         for id in &directory.removed {
@@ -147,15 +147,15 @@ impl SmallBuckets {
 
     fn add_downgrade(&mut self, target: &str) {
         let stored = StoredDowngrade { target_version: target.to_owned(), enabled: true };
-        let stored = serde_json::to_vec(&stored).expect("strings are JSON");
+        let stored = serde_json::to_vec(&stored).expect("serialization cannot fail");
         self.put("cluster", b"downgrade", stored);
     }
 
     fn add_meta(&mut self, view: &dyn ReadView, directory: &Directory) -> Result<(), ExportError> {
-        let numbers = StoreRevisions::of(view)?;
+        let revisions = StoreRevisions::of(view)?;
         for (name, revision) in [
-            ("scheduledCompactRev", numbers.compact_revision),
-            ("finishedCompactRev", numbers.finished_compact_revision),
+            ("scheduledCompactRev", revisions.compact_revision),
+            ("finishedCompactRev", revisions.finished_compact_revision),
         ] {
             if revision >= 0 {
                 let key = metastore_revision_model::Revision::new(revision, 0).to_key(false);
@@ -181,7 +181,7 @@ impl SmallBuckets {
         };
         let members =
             StoredConfState { voters: ids(false), learners: ids(true), auto_leave: false };
-        let members = serde_json::to_vec(&members).expect("numbers are JSON");
+        let members = serde_json::to_vec(&members).expect("serialization cannot fail");
         self.put("meta", b"confState", members);
         let version = directory.snapshot_storage_version().into_bytes();
         self.put("meta", b"storageVersion", version);

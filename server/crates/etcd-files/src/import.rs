@@ -43,12 +43,12 @@ use crate::format::BoltFile;
 /// The staging directory.
 const STAGING: &str = "importing";
 /// The directories that an import creates besides the log.
-const PARTS: [&str; 2] = ["store", "snapshot"];
+const SUBDIRECTORIES: [&str; 2] = ["store", "snapshot"];
 const LOG: &str = "log";
 /// The name of the root user and role.
 const ROOT: &str = "root";
 
-/// The member that gets the directory, and its position in the log.
+/// The member to create the data directory for, and its position in the log.
 #[derive(Clone, Debug)]
 pub struct NewMember {
     /// Written last.
@@ -91,7 +91,7 @@ pub enum RestoredAuth {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Imported {
     /// The store's revisions.
-    pub numbers: StoreRevisions,
+    pub revisions: StoreRevisions,
 }
 
 /// The directories of a member.
@@ -126,7 +126,7 @@ pub fn import(
     let staging = target.member_directory.join(STAGING);
     // Discard the remains of an unfinished import.
     if staging.exists() {
-        for part in PARTS.iter().chain([&LOG]) {
+        for part in SUBDIRECTORIES.iter().chain([&LOG]) {
             remove(&target.member_directory.join(part))?;
         }
         if let Some(directory) = target.wal_directory {
@@ -138,13 +138,13 @@ pub fn import(
     fs::create_dir(&staging).map_err(io_error("create", &staging))?;
     let imported = fill_engine(database, member, target.engine, &staging, progress)?;
     match target.wal_directory {
-        Some(directory) => make_log_in_wal_directory(member, directory)?,
+        Some(directory) => create_log_in_wal_directory(member, directory)?,
         None => {
-            make_log(member, &staging.join(LOG))?;
+            create_log(member, &staging.join(LOG))?;
             rename(&staging.join(LOG), &target.member_directory.join(LOG))?;
         }
     }
-    for part in PARTS {
+    for part in SUBDIRECTORIES {
         rename(&staging.join(part), &target.member_directory.join(part))?;
     }
     sync_directory(target.member_directory)?;
@@ -157,7 +157,7 @@ pub fn import(
 /// Fails if the target has MetaStore data even though its identity is missing.
 fn check_no_existing_store(database: &BoltFile, target: &Target<'_>) -> Result<(), ImportError> {
     let has_files = |path: &PathBuf| fs::read_dir(path).is_ok_and(|mut all| all.next().is_some());
-    let parts = PARTS.iter().chain([&LOG]).map(|part| target.member_directory.join(part));
+    let parts = SUBDIRECTORIES.iter().chain([&LOG]).map(|part| target.member_directory.join(part));
     let log = target.wal_directory.filter(|directory| marker::contains_log(directory));
     match parts.filter(has_files).chain(log.map(Path::to_owned)).next() {
         None => Ok(()),
@@ -200,10 +200,10 @@ fn rename(from: &Path, to: &Path) -> Result<(), ImportError> {
 
 /// Creates the log in a separate directory. That may be a mount point and may hold etcd's log, so files are moved
 /// rather than the directory: etcd's aside, then ours in.
-fn make_log_in_wal_directory(member: &NewMember, directory: &Path) -> Result<(), ImportError> {
+fn create_log_in_wal_directory(member: &NewMember, directory: &Path) -> Result<(), ImportError> {
     let staging = directory.join(STAGING);
     remove(&staging)?;
-    make_log(member, &staging)?;
+    create_log(member, &staging)?;
     move_etcd_log_aside(directory)?;
     for entry in fs::read_dir(&staging).map_err(io_error("list", &staging))? {
         let entry = entry.map_err(io_error("list", &staging))?;
@@ -241,11 +241,11 @@ fn fill_engine(
 ) -> Result<Imported, ImportError> {
     let engines = EngineDirectory::new(kind, staging)?;
     let engine = engines.open()?;
-    let numbers = copy(database, member, &engine, progress)?;
+    let revisions = copy(database, member, &engine, progress)?;
     if !engine.is_persistent() {
         engines.build_snapshot(&*engine)?;
     }
-    Ok(Imported { numbers })
+    Ok(Imported { revisions })
 }
 
 /// Copies every bucket into the engine.
@@ -275,13 +275,13 @@ fn copy(
     if let Some(revision) = bumped {
         importer.record(Revision::new(revision, 0), false, Bytes::new())?;
     }
-    let numbers = StoreRevisions {
+    let revisions = StoreRevisions {
         revision: bumped.unwrap_or(last).max(compact_revision).max(1),
         compact_revision,
         finished_compact_revision: compactions.finished,
     };
-    importer.finish(numbers)?;
-    Ok(numbers)
+    importer.finish(revisions)?;
+    Ok(revisions)
 }
 
 fn applied_state(member: &NewMember) -> AppliedState {
@@ -476,7 +476,7 @@ fn copy_history(
 }
 
 /// Creates a log that continues after the member's position.
-fn make_log(member: &NewMember, directory: &Path) -> Result<(), ImportError> {
+fn create_log(member: &NewMember, directory: &Path) -> Result<(), ImportError> {
     let identity = LogIdentity {
         cluster_id: member.identity.cluster_id,
         member_id: member.identity.member_id,

@@ -92,7 +92,7 @@ impl Walk {
         new
     }
 
-    fn has(&self, page: u64) -> bool {
+    fn is_visited(&self, page: u64) -> bool {
         self.visited.get((page / 64) as usize).is_some_and(|word| word & (1 << (page % 64)) != 0)
     }
 }
@@ -224,12 +224,12 @@ impl BoltFile {
             match self.read_free_list(&mut walk) {
                 Ok(free) => {
                     for page in free {
-                        if walk.has(page) {
+                        if walk.is_visited(page) {
                             record(format!("page {page} is free and in use"));
                         }
                         walk.mark(page);
                     }
-                    for page in (0..self.meta.pages).filter(|page| !walk.has(*page)) {
+                    for page in (0..self.meta.pages).filter(|page| !walk.is_visited(*page)) {
                         record(format!("page {page} is neither free nor in use"));
                     }
                 }

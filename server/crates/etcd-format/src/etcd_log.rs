@@ -92,10 +92,10 @@ pub struct EtcdConfState {
     /// For joint consensus, which etcd does not use.
     #[prost(uint64, repeated, packed = "false", tag = "3")]
     pub voters_outgoing: Vec<u64>,
-    /// As above.
+    /// Unused, like `voters_outgoing`.
     #[prost(uint64, repeated, packed = "false", tag = "4")]
     pub learners_next: Vec<u64>,
-    /// As above.
+    /// Unused, like `voters_outgoing`.
     #[prost(bool, optional, tag = "5")]
     pub auto_leave: Option<bool>,
 }
@@ -242,9 +242,9 @@ impl EtcdLog {
         let mut log = Self::default();
         let mut checksum = 0;
         for (number, path) in paths.iter().enumerate() {
-            let last = number + 1 == paths.len();
+            let is_last_file = number + 1 == paths.len();
             let mut file = LogFile::open(path, checksum)?;
-            while let Some(record) = file.next(last)? {
+            while let Some(record) = file.next(is_last_file)? {
                 log.add(record, after, should_keep, &file)?;
             }
             checksum = file.checksum;
@@ -373,7 +373,7 @@ fn sequence_of(name: &str) -> Option<u64> {
     u64::from_str_radix(sequence, 16).ok()
 }
 
-/// One file that is being read.
+/// A reader of one WAL segment.
 struct LogFile {
     path: PathBuf,
     reader: BufReader<File>,
@@ -406,10 +406,10 @@ impl LogFile {
     fn torn_tail_or_error(
         &mut self,
         is_torn: bool,
-        last: bool,
+        is_last_file: bool,
         what: &str,
     ) -> Result<Option<Record>, FileError> {
-        if is_torn && last {
+        if is_torn && is_last_file {
             self.torn = true;
             return Ok(None);
         }
@@ -430,12 +430,12 @@ impl LogFile {
     }
 
     /// The next record; `None` at the end of the file.
-    fn next(&mut self, last: bool) -> Result<Option<Record>, FileError> {
+    fn next(&mut self, is_last_file: bool) -> Result<Option<Record>, FileError> {
         if self.offset == self.bytes {
             return Ok(None);
         }
         let Some(length) = self.read(8)? else {
-            return self.torn_tail_or_error(true, last, "a record is truncated");
+            return self.torn_tail_or_error(true, is_last_file, "a record is truncated");
         };
         let field = u64::from_le_bytes(length.try_into().expect("eight bytes"));
         if field == 0 {
@@ -452,11 +452,11 @@ impl LogFile {
         self.offset += 8;
         let Some(bytes) = self.read(length + padding)? else {
             self.offset -= 8;
-            return self.torn_tail_or_error(true, last, "a record is truncated");
+            return self.torn_tail_or_error(true, is_last_file, "a record is truncated");
         };
-        let is_torn = has_empty_sector(&bytes, self.offset);
+        let is_torn = has_zeroed_sector(&bytes, self.offset);
         let Ok(record) = Record::decode(&bytes[..length as usize]) else {
-            return self.torn_tail_or_error(is_torn, last, "a record cannot be decoded");
+            return self.torn_tail_or_error(is_torn, is_last_file, "a record cannot be decoded");
         };
         let stored = record.checksum.unwrap_or_default();
         if record.kind == Some(CHECKSUM) {
@@ -468,7 +468,7 @@ impl LogFile {
             let data = record.data.as_deref().unwrap_or_default();
             self.checksum = crc32c::crc32c_append(self.checksum, data);
             if stored != self.checksum {
-                return self.torn_tail_or_error(is_torn, last, "a checksum is wrong");
+                return self.torn_tail_or_error(is_torn, is_last_file, "a checksum is wrong");
             }
         }
         self.offset += length + padding;
@@ -477,7 +477,7 @@ impl LogFile {
 }
 
 /// Whether a sector of the record is all zeros, meaning that it was not written before the crash.
-fn has_empty_sector(bytes: &[u8], offset: u64) -> bool {
+fn has_zeroed_sector(bytes: &[u8], offset: u64) -> bool {
     let mut rest = bytes;
     let mut room = SECTOR_BYTES - (offset % SECTOR_BYTES as u64) as usize;
     while !rest.is_empty() {
@@ -549,7 +549,7 @@ impl NewEtcdLog {
                 checksum: Some(checksum),
                 data: (kind != CHECKSUM).then(|| data.into()),
             };
-            put_record(&mut records, &record);
+            append_record(&mut records, &record);
         };
         let metadata =
             Metadata { node_id: Some(self.member_id), cluster_id: Some(self.cluster_id) };
@@ -594,7 +594,7 @@ impl NewEtcdLog {
     }
 }
 
-fn put_record(records: &mut Vec<u8>, record: &Record) {
+fn append_record(records: &mut Vec<u8>, record: &Record) {
     let bytes = record.encode_to_vec();
     let padding = (8 - bytes.len() % 8) % 8;
     let mut field = bytes.len() as u64;

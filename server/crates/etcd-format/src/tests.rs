@@ -72,7 +72,7 @@ fn numbered(count: u32, key_bytes: usize, value_bytes: usize) -> BTreeMap<Vec<u8
 }
 
 #[test]
-fn files_of_every_shape_are_read_back() {
+fn files_of_every_shape_round_trip() {
     for (count, key_bytes, value_bytes) in [
         (0, 1, 0),
         (1, 1, 0),
@@ -96,7 +96,7 @@ fn files_of_every_shape_are_read_back() {
 }
 
 #[test]
-fn every_number_of_leaves_gives_a_tree() {
+fn leaf_counts_around_a_branch_split_round_trip() {
     // One row fills a leaf; 100 children fill a branch: the last branch may be left with one child.
     for count in (95..108).chain(195..210) {
         let contents = Contents::from([("a".to_owned(), numbered(count, 20, 3000))]);
@@ -133,7 +133,7 @@ proptest! {
     #![proptest_config(metastore_mutations::proptest_config(16))]
 
     #[test]
-    fn random_contents_are_read_back(
+    fn random_contents_round_trip(
         contents in prop::collection::btree_map(
             "[a-z]{1,9}",
             prop::collection::btree_map(
@@ -149,21 +149,21 @@ proptest! {
 
     /// A corrupt file is rejected or reads as something else, but never panics.
     #[test]
-    fn damage_never_panics(
-        place in any::<prop::sample::Index>(),
+    fn corruption_never_panics(
+        position in any::<prop::sample::Index>(),
         bits in 1u8..,
-        cut in any::<prop::sample::Index>(),
-        cuts in any::<bool>(),
+        length in any::<prop::sample::Index>(),
+        should_truncate in any::<bool>(),
     ) {
         let contents = Contents::from([
             ("key".to_owned(), numbered(400, 17, 60)),
             ("meta".to_owned(), numbered(5, 3, 9)),
         ]);
         let mut bytes = build(&contents);
-        let at = place.index(bytes.len());
+        let at = position.index(bytes.len());
         bytes[at] ^= bits;
-        if cuts {
-            bytes.truncate(cut.index(bytes.len()));
+        if should_truncate {
+            bytes.truncate(length.index(bytes.len()));
         }
         let directory = tempfile::tempdir().expect("a temporary directory");
         let path = save(directory.path(), &bytes);

@@ -35,7 +35,7 @@ impl AccessRules {
         if allows(&self.hosts, Some(&host)) {
             return None;
         }
-        tracing::warn!(host, "refused an HTTP request for a host that is not in --host-whitelist");
+        tracing::warn!(host, "rejected an HTTP request for a host that is not in --host-whitelist");
         Some(http_response::error(StatusCode::MISDIRECTED_REQUEST, &unknown_host(&host)))
     }
 
@@ -56,11 +56,11 @@ impl AccessRules {
         }
         tracing::warn!(
             %origin,
-            "refused an HTTP request from an origin that is not in --cors"
+            "rejected an HTTP request from an origin that is not in --cors"
         );
         Some(http_response::error(
             StatusCode::FORBIDDEN,
-            &format!("--cors does not name the origin of this web page, {origin:?}.\n"),
+            &format!("--cors does not allow the origin of this web page, {origin:?}.\n"),
         ))
     }
 
@@ -97,7 +97,7 @@ impl AccessRules {
     }
 }
 
-/// Whether a list allows a name. An empty list, or one with a star, allows all.
+/// Whether a list allows a name. An empty list, or one with `*`, allows all.
 fn allows(list: &HashSet<String>, name: Option<&str>) -> bool {
     list.is_empty() || list.contains(WILDCARD) || name.is_some_and(|name| list.contains(name))
 }
@@ -135,7 +135,7 @@ fn unknown_host(host: &str) -> String {
 }
 
 /// Rewrites `/v3beta/` to `/v3/`.
-pub fn rename_beta_path<B>(request: &mut Request<B>) {
+pub fn rewrite_beta_path<B>(request: &mut Request<B>) {
     let Some(rest) = request.uri().path().strip_prefix(json::BETA_PREFIX) else {
         return;
     };

@@ -1,20 +1,20 @@
 // Keys and values are bytes, here as Uint8Array. In JSON they are base64, and on screen they are text.
 
 export function fromBase64(text = "") {
-  const letters = atob(text);
-  const bytes = new Uint8Array(letters.length);
+  const binary = atob(text);
+  const bytes = new Uint8Array(binary.length);
   // Much faster than Uint8Array.from with a function.
-  for (let at = 0; at < letters.length; at += 1) bytes[at] = letters.charCodeAt(at);
+  for (let at = 0; at < binary.length; at += 1) bytes[at] = binary.charCodeAt(at);
   return bytes;
 }
 
 export function toBase64(bytes) {
-  let letters = "";
+  let binary = "";
   // Not all at once: a call has a limited number of arguments.
   for (let at = 0; at < bytes.length; at += 0x8000) {
-    letters += String.fromCharCode(...bytes.subarray(at, at + 0x8000));
+    binary += String.fromCharCode(...bytes.subarray(at, at + 0x8000));
   }
-  return btoa(letters);
+  return btoa(binary);
 }
 
 const strictDecoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
@@ -40,7 +40,7 @@ export function show(bytes) {
     const plain = (byte) => byte >= 0x20 && byte < 0x7f && byte !== 0x5c;
     return Array.from(bytes, (byte) => (plain(byte) ? String.fromCharCode(byte) : escaped(byte))).join("");
   }
-  return text.replace(HIDDEN, (letter) => Array.from(encoder.encode(letter), escaped).join(""));
+  return text.replace(HIDDEN, (char) => Array.from(encoder.encode(char), escaped).join(""));
 }
 
 export function parse(text) {
@@ -54,7 +54,7 @@ export const isSame = (a, b) => a?.length === b?.length && a.every((byte, at) =>
 export const encode = (text) => encoder.encode(text);
 
 // Returns the range end for a prefix. For an empty prefix, the range has no end.
-export function endOf(prefix) {
+export function prefixEnd(prefix) {
   let length = prefix.length;
   while (length > 0 && prefix[length - 1] === 0xff) length -= 1;
   if (length === 0) return Uint8Array.of(0);
@@ -74,7 +74,7 @@ export function join(...parts) {
 }
 
 // Returns the key in an input field, as `show` writes it. Typed text is literal: only the prefilled part can have escaped bytes.
-export function typed({ value, defaultValue }) {
+export function inputKey({ value, defaultValue }) {
   const written = value.startsWith(defaultValue) ? defaultValue : "";
   return show(join(parse(written), encode(value.slice(written.length))));
 }

@@ -71,8 +71,8 @@ export const facts = (texts) =>
     "p.facts",
     texts.map((text) => text && h("span", text)),
   );
-export const bar = (value, most, isBad) =>
-  h(isBad ? "span.bar.warn" : "span.bar", { "--share": `${(value / most) * 100}%` });
+export const bar = (value, max, isBad) =>
+  h(isBad ? "span.bar.warn" : "span.bar", { "--share": `${(value / max) * 100}%` });
 
 // Copies a text, and confirms that on the button. Avoids the Clipboard API, which needs TLS.
 export const copy =
@@ -141,7 +141,7 @@ export function table(caption, heads, rows) {
 }
 
 // Runs a form's action, and shows its progress in the form. The fields keep their input until the action is done.
-export async function attempt(form, work) {
+export async function submitForm(form, work) {
   const [state, button] = ["[role=status]", "footer > :last-child"].map((part) => form.querySelector(part));
   if (button.ariaBusy === "true") return false;
   const setBusy = (isBusy) => {
@@ -174,7 +174,7 @@ export function openDialog(title, text, action, fields, isDangerous, work) {
   const submit = async (event) => {
     if (!work) return;
     event.preventDefault();
-    if (await attempt(form, (report) => work(input(), report, closed.signal))) dialog.close("yes");
+    if (await submitForm(form, (report) => work(input(), report, closed.signal))) dialog.close("yes");
   };
   const form = h(
     "form",
@@ -216,7 +216,7 @@ export function openDialog(title, text, action, fields, isDangerous, work) {
 }
 
 // Makes a whole list one tab stop. The arrow keys, Home and End move within it.
-export function arrows(list) {
+export function enableArrowKeys(list) {
   list.addEventListener("focusin", ({ target }) => {
     for (const item of list.querySelectorAll("a")) item.tabIndex = item === target ? 0 : -1;
   });

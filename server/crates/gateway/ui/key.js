@@ -1,10 +1,10 @@
 // One key: its value, its history, and edits that never overwrite another client's change.
 
-import { asText, encode, isSame, typed } from "./bytes.js";
-import { openDialog, attempt, copy, count, date, facts, prefixOf, h, link, number, size, time } from "./elements.js";
+import { asText, encode, isSame, inputKey } from "./bytes.js";
+import { openDialog, submitForm, copy, count, date, facts, prefixOf, h, link, number, size, time } from "./elements.js";
 import { timeOf } from "./recent.js";
 import * as store from "./store.js";
-import { compare, forms, isObject, parse, prepare, summary } from "./value.js";
+import { compare, formatsOf, isObject, parse, prepare, summary } from "./value.js";
 
 const VERSIONS_PER_PAGE = 12;
 // Equal lines that are shown around a difference.
@@ -92,7 +92,7 @@ async function draw(view, key, before) {
     await store.changed(key, {
       signal,
       reportError,
-      isOne: true,
+      isSingleKey: true,
       next: BigInt(last && !last.plan ? last.deleted + 1 : 0),
     });
     showKey(view, key, "");
@@ -102,7 +102,7 @@ async function draw(view, key, before) {
   signal.throwIfAborted();
   const object = parse(entry.bytes);
   const part = isReadOnly && parameters.get("show") === "edit" ? "value" : (parameters.get("show") ?? "value");
-  const available = forms(entry.bytes);
+  const available = formatsOf(entry.bytes);
   const [form, make] = available.find(([name]) => name === parameters.get("as")) ?? available[0];
   const text = make();
   const tab = (name, title) =>
@@ -156,15 +156,15 @@ async function draw(view, key, before) {
     await new Promise((resolve) => {
       document.addEventListener("status", resolve, { once: true, signal });
     });
-  else await store.changed(key, { signal, reportError, isOne: true, next: entry.now + 1n });
+  else await store.changed(key, { signal, reportError, isSingleKey: true, next: entry.now + 1n });
   showKey(view, key, text);
 }
 
 // The lines that differ between two versions, in the clearest form that shows a difference.
 function difference(before, after) {
-  const next = new Map(forms(after.bytes));
+  const next = new Map(formatsOf(after.bytes));
   const isHidden = parse(after.bytes)?.kind === "Secret";
-  const texts = forms(before.bytes)
+  const texts = formatsOf(before.bytes)
     .slice(0, isHidden ? 1 : undefined)
     .map(([name, make]) => [make(), next.get(name)?.()])
     .find(([old, text]) => text !== undefined && old !== text);
@@ -259,7 +259,7 @@ async function history(view, key, latest, isShown) {
         if (!details.open || content.childElementCount) return;
         const isDeleted = version === latest && latest.deleted;
         content.append(
-          before && !isDeleted ? difference(before, version) : renderValue(unchanged(forms(version.bytes)[0][1]())),
+          before && !isDeleted ? difference(before, version) : renderValue(unchanged(formatsOf(version.bytes)[0][1]())),
         );
         if ((index > 0 || isDeleted) && !isReadOnly)
           content.append(h("button", { onclick: () => restore(version).catch(reportError) }, "Restore this version"));
@@ -281,7 +281,7 @@ async function history(view, key, latest, isShown) {
 
 // Unsaved edits, each with the version that it is based on, so that the back button loses nothing.
 const drafts = new Map();
-document.addEventListener("forget", () => drafts.clear());
+document.addEventListener("userchange", () => drafts.clear());
 window.addEventListener("beforeunload", (event) => {
   const isTyped = [...document.querySelectorAll("dialog textarea")].some(({ value }) => value);
   if (drafts.size || isTyped) event.preventDefault();
@@ -326,7 +326,7 @@ function editor({ signal }, key, entry, object) {
   };
   const save = async (event) => {
     event.preventDefault();
-    if (!(await attempt(form, write))) return;
+    if (!(await submitForm(form, write))) return;
     drafts.delete(key);
     if (!signal.aborted) open({ key });
   };
@@ -366,12 +366,13 @@ export async function create(name) {
     h("input.key", { name: "key", value: name, required: true, spellcheck: "false" }),
     h("textarea", { name: "value" }, drafts.get(name)?.text),
   ];
-  const write = (_, report, closed) => store.change(typed(field), store.MISSING, encode(value.value), report, closed);
+  const write = (_, report, closed) =>
+    store.change(inputKey(field), store.MISSING, encode(value.value), report, closed);
   if (
     !(await openDialog("New key", "", "Create", [h("label", "Key", field), h("label", "Value", value)], false, write))
   )
     return;
   drafts.delete(name);
-  open({ key: typed(field) });
+  open({ key: inputKey(field) });
   refresh();
 }

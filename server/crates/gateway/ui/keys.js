@@ -1,7 +1,19 @@
 // The Keys view: a tree of prefixes and a list of keys. key.js shows the selected key.
 
-import { typed } from "./bytes.js";
-import { FORBIDDEN, arrows, count, fill, firstSteps, prefixOf, h, icon, link, number, size } from "./elements.js";
+import { inputKey } from "./bytes.js";
+import {
+  FORBIDDEN,
+  enableArrowKeys,
+  count,
+  fill,
+  firstSteps,
+  prefixOf,
+  h,
+  icon,
+  link,
+  number,
+  size,
+} from "./elements.js";
 import { create, showKey } from "./key.js";
 import * as store from "./store.js";
 import { show as watch } from "./watch.js";
@@ -23,11 +35,11 @@ export async function show({ main, parameters: first, signal, status, reportErro
   let shownKey = null;
   // Set while the prefix has no keys: shows it again.
   let showAgain = null;
-  let drawings = 0;
-  let chosen = new AbortController();
+  let latestRender = 0;
+  let selection = new AbortController();
   let searching = new AbortController();
 
-  const heads = Object.entries({ id: "Prefix", keys: "Keys", bytes: "Size" }).map(([column, title]) =>
+  const headers = Object.entries({ id: "Prefix", keys: "Keys", bytes: "Size" }).map(([column, title]) =>
     h(
       "button.quiet",
       {
@@ -52,9 +64,10 @@ export async function show({ main, parameters: first, signal, status, reportErro
   const list = h("ul", { "aria-label": "Keys" });
   const value = h("article");
   const add =
-    !isReadOnly && h("button", { type: "button", onclick: () => create(typed(search)).catch(reportError) }, "New key");
+    !isReadOnly &&
+    h("button", { type: "button", onclick: () => create(inputKey(search)).catch(reportError) }, "New key");
   main.append(
-    h("section.prefixes", h("div.heads", heads), tree),
+    h("section.prefixes", h("div.heads", headers), tree),
     h(
       "section.names",
       h("form", { role: "search", onsubmit: (event) => event.preventDefault() }, search, add),
@@ -63,8 +76,8 @@ export async function show({ main, parameters: first, signal, status, reportErro
     ),
     value,
   );
-  arrows(tree);
-  arrows(list);
+  enableArrowKeys(tree);
+  enableArrowKeys(list);
 
   async function rows(parent, level) {
     if (!loaded.has(parent)) loaded.set(parent, store.prefixes(parent, signal));
@@ -108,17 +121,17 @@ export async function show({ main, parameters: first, signal, status, reportErro
   }
 
   async function drawTree() {
-    drawings += 1;
-    const drawing = drawings;
+    latestRender += 1;
+    const renderId = latestRender;
     const all = await rows("", 1).catch((error) => {
       // A user who may read only one prefix has no tree, but the names and values there.
       if (error.status !== 403) throw error;
       tree.hidden = true;
       return [];
     });
-    if (drawing !== drawings) return;
+    if (renderId !== latestRender) return;
     fill(tree, all, prefix);
-    for (const head of heads) head.ariaPressed = String(head.value === sort);
+    for (const head of headers) head.ariaPressed = String(head.value === sort);
   }
 
   function toggle(id, isOpen = !opened.has(id)) {
@@ -141,14 +154,14 @@ export async function show({ main, parameters: first, signal, status, reportErro
     if (/^Arrow(Left|Right)$/.test(key)) toggle(target.id, key === "ArrowRight");
   });
 
-  // Shows the `known` names, and loads further ones until there are at least `least`, or no more.
-  async function drawNames(known = [], least = PAGE) {
+  // Shows the `known` names, and loads further ones until there are at least `minimum`, or no more.
+  async function drawNames(known = [], minimum = PAGE) {
     searching.abort();
     searching = new AbortController();
     const { signal: superseded } = searching;
     // Stale results are dimmed during a slow search.
     list.ariaBusy = "true";
-    const text = typed(search);
+    const text = inputKey(search);
     let isPrefix = !text || text.includes("/");
     const matching = [...known];
     let page = null;
@@ -168,7 +181,7 @@ export async function show({ main, parameters: first, signal, status, reportErro
           return next();
         });
         matching.push(...page.items);
-      } while (page.items.length === PAGE && matching.length < least);
+      } while (page.items.length === PAGE && matching.length < minimum);
     } catch (error) {
       if (error.status !== 403) throw error;
       // The user may have permission for just this key.
@@ -303,13 +316,13 @@ export async function show({ main, parameters: first, signal, status, reportErro
   }
 
   async function change(parameters) {
-    chosen.abort();
-    chosen = new AbortController();
+    selection.abort();
+    selection = new AbortController();
     showAgain = null;
     const view = {
       main: value,
       parameters,
-      signal: AbortSignal.any([signal, chosen.signal]),
+      signal: AbortSignal.any([signal, selection.signal]),
       status,
       reportError,
       isReadOnly,

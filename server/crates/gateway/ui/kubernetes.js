@@ -60,15 +60,15 @@ function fieldsOf(message) {
   const group = message.slice(0, message.lastIndexOf("."));
   fields = new Map(
     fields.map((word) => {
-      const [, jump, name, type = "", zero, many] = word.match(FIELD);
-      number = Number(jump ?? number + 1);
+      const [, explicitNumber, name, type = "", zero, cardinality] = word.match(FIELD);
+      number = Number(explicitNumber ?? number + 1);
       return [
         number,
         {
           name,
           type: type.startsWith(":") && !type.includes(".") ? `:${group}.${type.slice(1)}` : type,
-          isKept: Boolean(zero),
-          many,
+          keepsZero: Boolean(zero),
+          cardinality,
         },
       ];
     }),
@@ -104,7 +104,7 @@ function* read(bytes) {
   }
 }
 
-const all = (bytes) => Object.fromEntries(read(bytes));
+const readFields = (bytes) => Object.fromEntries(read(bytes));
 const toNumber = (value) => (Number.isSafeInteger(Number(value)) ? Number(value) : value);
 
 function toTime({ 1: seconds = 0n, 2: nanos = 0n }, hasMicros) {
@@ -116,15 +116,15 @@ const toJson = ({ 1: text }) => (text?.length ? JSON.parse(asText(text)) : undef
 
 // Messages that have a special JSON form.
 const SPECIAL = {
-  "meta.v1.Time": (bytes) => (bytes.length ? toTime(all(bytes)) : undefined),
-  "meta.v1.MicroTime": (bytes) => (bytes.length ? toTime(all(bytes), true) : undefined),
-  "resource.Quantity": (bytes) => asText(all(bytes)[1] ?? new Uint8Array()),
+  "meta.v1.Time": (bytes) => (bytes.length ? toTime(readFields(bytes)) : undefined),
+  "meta.v1.MicroTime": (bytes) => (bytes.length ? toTime(readFields(bytes), true) : undefined),
+  "resource.Quantity": (bytes) => asText(readFields(bytes)[1] ?? new Uint8Array()),
   "intstr.IntOrString": (bytes) => {
-    const { 1: type, 2: number = 0n, 3: text } = all(bytes);
+    const { 1: type, 2: number = 0n, 3: text } = readFields(bytes);
     return type ? asText(text) : Number(number);
   },
-  "meta.v1.FieldsV1": (bytes) => toJson(all(bytes)),
-  "runtime.RawExtension": (bytes) => toJson(all(bytes)),
+  "meta.v1.FieldsV1": (bytes) => toJson(readFields(bytes)),
+  "runtime.RawExtension": (bytes) => toJson(readFields(bytes)),
 };
 
 function convert(value, type) {
@@ -166,17 +166,18 @@ function message(bytes, name) {
     if (!field) {
       const known = object[number];
       object[number] = known === undefined ? guess(value) : [known, guess(value)].flat();
-    } else if (field.many === "%") {
-      const { 1: key = new Uint8Array(), 2: entry = new Uint8Array() } = all(value);
+    } else if (field.cardinality === "%") {
+      const { 1: key = new Uint8Array(), 2: entry = new Uint8Array() } = readFields(value);
       (object[field.name] ??= {})[asText(key)] = convert(entry, field.type);
-    } else if (field.many === "*") {
+    } else if (field.cardinality === "*") {
       (object[field.name] ??= []).push(convert(value, field.type));
     } else if (field.name === "^") {
       Object.assign(object, convert(value, field.type));
     } else {
       const converted = convert(value, field.type);
       // As in JSON, empty strings and most zeros are omitted.
-      if (converted || field.isKept || (converted === 0 && field.type.startsWith(":"))) object[field.name] = converted;
+      if (converted || field.keepsZero || (converted === 0 && field.type.startsWith(":")))
+        object[field.name] = converted;
     }
   }
   return object;
@@ -185,8 +186,8 @@ function message(bytes, name) {
 // Returns the object as an API server writes it in JSON. Null: the value is not such an object.
 export function toObject(bytes) {
   try {
-    const { 1: type, 2: fields } = all(bytes.subarray(MAGIC.length));
-    const { 1: version, 2: kind } = all(type);
+    const { 1: type, 2: fields } = readFields(bytes.subarray(MAGIC.length));
+    const { 1: version, 2: kind } = readFields(type);
     const [apiVersion, name] = [asText(version), asText(kind)];
     const [group, level] = apiVersion.includes("/") ? apiVersion.split("/") : ["core", apiVersion];
     const short = group.split(".")[0];

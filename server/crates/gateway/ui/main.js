@@ -27,14 +27,13 @@ let current = { controller: new AbortController() };
 let latest = null;
 let timer = 0;
 let user = "";
-// The user that was logged in last.
-let owner = "";
+let previousUser = "";
 // Whether the user closed the login dialog. It opens again with the next view.
-let isDeclined = false;
+let isLoginDismissed = false;
 
 function reportError(error) {
   if (error?.name === "AbortError") return;
-  if (error?.needsLogin && !isDeclined) {
+  if (error?.needsLogin && !isLoginDismissed) {
     promptLogin(user && "Your session has expired.");
     return;
   }
@@ -69,17 +68,17 @@ async function promptLogin(reason = "") {
     false,
     ({ name, password }) => logIn(name, password),
   );
-  isDeclined = !input;
-  if (isDeclined) {
+  isLoginDismissed = !input;
+  if (isLoginDismissed) {
     if (current.name !== "overview") reportError({ needsLogin: true });
     return;
   }
   // The next user must not find text that another one has typed.
-  if (owner && owner !== input.name) {
+  if (previousUser && previousUser !== input.name) {
     for (const dialog of document.querySelectorAll("dialog")) dialog.close();
-    document.dispatchEvent(new Event("forget"));
+    document.dispatchEvent(new Event("userchange"));
   }
-  owner = user = input.name;
+  previousUser = user = input.name;
   session.textContent = `Log out ${user}`;
   reportError();
   reopen();
@@ -149,7 +148,7 @@ async function open() {
 }
 
 function openSafely() {
-  isDeclined = false;
+  isLoginDismissed = false;
   reportError();
   return open().catch(reportError);
 }
@@ -181,7 +180,7 @@ function ring(members, colours = []) {
 function clusterName(members) {
   if (latest.is_anonymous) return location.host;
   const [first, ...others] = members.map(({ name }) => name);
-  const end = [...first].findIndex((letter, at) => others.some((name) => name[at] !== letter));
+  const end = [...first].findIndex((char, at) => others.some((name) => name[at] !== char));
   const common = first.slice(0, Math.max(0, end)).replace(/[-_.]?\d*$/, "");
   return common.length > 2 ? common : location.host;
 }
@@ -203,7 +202,7 @@ function render() {
     session.hidden = false;
   }
   const lost = members.filter(({ isUp }) => !isUp).length;
-  const damage = members.find(({ damage }) => damage)?.damage;
+  const corruption = members.find(({ corruption }) => corruption)?.corruption;
   const badge = isUnresponsive
     ? "no response"
     : !hasQuorum
@@ -212,8 +211,8 @@ function render() {
         ? "starting"
         : alarms.length
           ? ALARMS[alarms[0].type]
-          : damage
-            ? `storage ${damage.state}`
+          : corruption
+            ? `storage ${corruption.state}`
             : lost
               ? `${lost} down`
               : "";
@@ -222,7 +221,7 @@ function render() {
   const image = new XMLSerializer().serializeToString(
     ring(members, [
       "#e5484d",
-      hasQuorum && isReady && !alarms.length && !damage && !isUnresponsive ? "#12a594" : "#e5484d",
+      hasQuorum && isReady && !alarms.length && !corruption && !isUnresponsive ? "#12a594" : "#e5484d",
     ]),
   );
   const address = `data:image/svg+xml,${encodeURIComponent(image)}`;
@@ -332,11 +331,11 @@ document
 window.addEventListener("hashchange", () => {
   // Closes the previous view's dialogs, except the login and those with a text being edited.
   for (const dialog of document.querySelectorAll(`dialog:not(${LOGIN}):not(:has(textarea))`)) dialog.close();
-  const wasDeclined = isDeclined;
-  isDeclined = false;
+  const wasLoginDismissed = isLoginDismissed;
+  isLoginDismissed = false;
   if (latest) openSafely();
   // The Overview must not wait for the previous view's longer interval.
-  if (wasDeclined || (latest && location.hash === "#/overview")) poll();
+  if (wasLoginDismissed || (latest && location.hash === "#/overview")) poll();
 });
 document.addEventListener("visibilitychange", () => {
   if (!document.hidden && latest) poll();

@@ -10,7 +10,7 @@ import { revisionBefore } from "./recent.js";
 const SNAPSHOT_BYTES_PER_SECOND = 200 * 2 ** 20;
 const RETENTION_SECONDS = { "the last 15 minutes": 885, "the last 5 minutes": 300, "only current values": 0 };
 const ALL = "all, one at a time";
-const number = (id) => BigInt(`0x${id}`).toString();
+const decimalId = (id) => BigInt(`0x${id}`).toString();
 
 async function download(report, signal) {
   const parts = [];
@@ -116,7 +116,7 @@ export async function show({ main, parameters, signal, reportError, status, isRe
               run: () =>
                 Promise.all(
                   alarms.map(({ type, member }) =>
-                    call("maintenance/alarm", { action: "DEACTIVATE", alarm: type, memberID: number(member) }),
+                    call("maintenance/alarm", { action: "DEACTIVATE", alarm: type, memberID: decimalId(member) }),
                   ),
                 ),
             },
@@ -135,7 +135,7 @@ export async function show({ main, parameters, signal, reportError, status, isRe
               run: async ({ member: chosen }) => {
                 for (const { id, name } of up.filter((member) => chosen === ALL || member.id === chosen)) {
                   report(`Defragment ${name} …`);
-                  await call("maintenance/defragment", { member: number(id) });
+                  await call("maintenance/defragment", { member: decimalId(id) });
                 }
               },
             },
@@ -149,7 +149,10 @@ export async function show({ main, parameters, signal, reportError, status, isRe
                 action: "Transfer",
                 field: choice("New leader", "target", others),
                 run: ({ target }) =>
-                  call("maintenance/transfer-leadership", { member: number(leader.id), targetID: number(target) }),
+                  call("maintenance/transfer-leadership", {
+                    member: decimalId(leader.id),
+                    targetID: decimalId(target),
+                  }),
               },
             leader &&
               members.length > 1 && {
@@ -161,7 +164,7 @@ export async function show({ main, parameters, signal, reportError, status, isRe
                 action: "Remove",
                 isDangerous: true,
                 field: choice("Member", "member", lost.length ? lost : [{ id: "", name: "Choose one" }, ...members]),
-                run: ({ member }) => call("cluster/member/remove", { ID: number(member) }),
+                run: ({ member }) => call("cluster/member/remove", { ID: decimalId(member) }),
               },
           ]),
     ].filter(Boolean);

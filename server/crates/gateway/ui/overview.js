@@ -87,16 +87,16 @@ const RULES = [
     ["bad", "corrupt"],
     ["warn", "being repaired"],
   ].map(([level, state]) => ({ up, spare }) => {
-    const damaged = up.filter(({ damage }) => damage?.state === state);
+    const corrupt = up.filter(({ corruption }) => corruption?.state === state);
     return (
-      damaged.length > 0 && [
+      corrupt.length > 0 && [
         level,
-        `The storage of ${names(damaged)} is ${state}.`,
+        `The storage of ${names(corrupt)} is ${state}.`,
         spare < 0
           ? "Too few members are intact, so requests may fail. Damaged data is not served."
           : "The other members are serving all clients. Do not stop or remove any of them.",
         [
-          ...damaged.map(({ name, damage }) => [`${name}: ${damage.detail}`]),
+          ...corrupt.map(({ name, corruption }) => [`${name}: ${corruption.detail}`]),
           ["Look for the cause in the kernel log and the disk's SMART data."],
         ],
       ]
@@ -226,7 +226,7 @@ const hasRoom = ({ free, disk, quota }) => free === null || free > disk * 0.1 ||
 // Returns how many more voters may fail before writes stop.
 function toleratedFailures(members) {
   const voters = members.filter(({ isVoter }) => isVoter);
-  return Math.ceil(voters.length / 2) - 1 - voters.filter(({ isUp, damage }) => !isUp || damage).length;
+  return Math.ceil(voters.length / 2) - 1 - voters.filter(({ isUp, corruption }) => !isUp || corruption).length;
 }
 
 // Returns the rules that apply, the worst first.
@@ -257,7 +257,7 @@ export function problems(status) {
     .slice(0, hasQuorum && status.has_joined && !isUnresponsive ? 3 : 1);
 }
 
-function verdict(status, isReadOnly) {
+function healthSummary(status, isReadOnly) {
   const { members, mirroring, revisionsBehind } = status;
   const active = problems(status);
   if (!active.length && status.keys === 0 && !status.is_anonymous) return [icon("well"), firstSteps(isReadOnly)];
@@ -290,7 +290,7 @@ const PLOTS = [
   {
     title: "Latency (p99)",
     hint: "99th percentile of the request latency",
-    read: (row) => row.slow,
+    read: (row) => row.p99,
     text: duration,
     isLogarithmic: true,
   },
@@ -305,14 +305,14 @@ const PLOTS = [
   { title: "Watchers", hint: "Open watches", read: (row) => row.watchers, text: number, isSum: true },
 ];
 
-const known = (value, text) => (value === null ? "–" : text(value));
-const memberRow = ({ id, name, address, isLocal, isUp, isStarted, isStarting, role, damage, uptime, ...now }) => [
+const orDash = (value, text) => (value === null ? "–" : text(value));
+const memberRow = ({ id, name, address, isLocal, isUp, isStarted, isStarting, role, corruption, uptime, ...now }) => [
   [
     h("span.swatch"),
     h("strong", name),
     " ",
-    damage
-      ? h("span.bad", `${role}, ${damage.state}`)
+    corruption
+      ? h("span.bad", `${role}, ${corruption.state}`)
       : isUp
         ? h("span.soft", role, isStarting && ", starting")
         : h("span.bad", isStarted ? "no response" : "not started yet"),
@@ -324,16 +324,16 @@ const memberRow = ({ id, name, address, isLocal, isUp, isStarted, isStarting, ro
     : now.quota
       ? [bar(now.size, now.quota, now.size > now.quota * 0.9), `${size(now.size)} of ${size(now.quota)}`]
       : size(now.size),
-  known(now.behind, number),
-  known(now.sync, duration),
-  known(now.slow, duration),
-  known(now.cpu, (cores) => `${number(cores * 100)} %`),
-  known(now.memory, size),
-  known(now.version, String),
-  known(uptime, (seconds) => duration(Math.max(1, seconds))),
+  orDash(now.behind, number),
+  orDash(now.sync, duration),
+  orDash(now.p99, duration),
+  orDash(now.cpu, (cores) => `${number(cores * 100)} %`),
+  orDash(now.memory, size),
+  orDash(now.version, String),
+  orDash(uptime, (seconds) => duration(Math.max(1, seconds))),
 ];
 const HALF_A_DAY_MILLISECONDS = 43200000;
-const moment = (at) => (Date.now() - at < HALF_A_DAY_MILLISECONDS ? time(at, false) : date(at));
+const eventTime = (at) => (Date.now() - at < HALF_A_DAY_MILLISECONDS ? time(at, false) : date(at));
 
 export async function show({ main, signal, status, isReadOnly }) {
   let at = null;
@@ -420,14 +420,14 @@ export async function show({ main, signal, status, isReadOnly }) {
   });
 
   function render() {
-    const next = h("div", verdict(status, isReadOnly));
+    const next = h("div", healthSummary(status, isReadOnly));
     // Only when it differs: screen readers read it aloud.
     if (top.textContent !== next.textContent) top.replaceChildren(...next.childNodes);
     patch(
       events,
       status.events
         .slice(0, EVENTS_SHOWN)
-        .map((event) => h("li", h("time", moment(event.at)), h(`span.${event.level}`, event.text))),
+        .map((event) => h("li", h("time", eventTime(event.at)), h(`span.${event.level}`, event.text))),
     );
     end.replaceChildren(
       facts([

@@ -22,10 +22,10 @@ let wasAnonymous = false;
 // Whether linearizable reads could succeed at the last update.
 export let isAvailable = true;
 
-const toRow = ([, requests, median, slow, sync, size, watchers, cpu, revision]) => ({
+const toRow = ([, requests, median, p99, sync, size, watchers, cpu, revision]) => ({
   requests,
   median,
-  slow,
+  p99,
   sync,
   size,
   watchers,
@@ -105,13 +105,13 @@ function collect(members, offsets) {
 }
 
 // Splits an entry of Status.errors: see proto/src/storage_status.rs.
-function damageOf(problem) {
+function parseCorruption(problem) {
   const [, state, detail] = problem?.match(/^metastore: storage is (corrupt|being repaired): (.*)/s) ?? [];
   return state && { state, detail };
 }
 
 // So that member-10 comes after member-9, and a member without a name last.
-const inOrder = ({ name }) => (name || "~").replace(/\d+/g, (digits) => digits.padStart(9, "0"));
+const sortKey = ({ name }) => (name || "~").replace(/\d+/g, (digits) => digits.padStart(9, "0"));
 
 export async function update() {
   // The first request fetches all measurements, later ones only the new ones.
@@ -123,7 +123,7 @@ export async function update() {
   // After a login, the next request fetches the other members' earlier samples, too.
   lastPolled = wasAnonymous && !response.is_anonymous ? -Infinity : performance.now();
   wasAnonymous = response.is_anonymous;
-  const members = response.members.sort((a, b) => (inOrder(a) < inOrder(b) ? -1 : 1));
+  const members = response.members.sort((a, b) => (sortKey(a) < sortKey(b) ? -1 : 1));
   const now = members.find(({ id }) => id === response.member).recent;
   // The clocks of the members may differ.
   const offsets = new Map(members.map(({ id, recent }) => [id, now.time - (recent?.time ?? now.time)]));
@@ -184,16 +184,16 @@ export async function update() {
         version: recent?.version ?? null,
         memory: recent?.resident_bytes ?? null,
         cpu: recent && rows[at].at(-1).cpu,
-        damage: damageOf(recent?.storage_problem),
+        corruption: parseCorruption(recent?.storage_problem),
         size: recent?.bytes_in_use ?? null,
         quota: recent?.quota_bytes ?? null,
         free: recent?.disk_free_bytes ?? null,
         disk: recent?.disk_size_bytes ?? null,
         behind: recent ? applied - recent.applied_index : null,
-        uptime: recent?.runs_for_seconds ?? null,
-        slow: recent && rows[at].at(-1).slow,
+        uptime: recent?.uptime_seconds ?? null,
+        p99: recent && rows[at].at(-1).p99,
         sync: recent && rows[at].at(-1).sync,
-        sustainedLatency: sustained(rows[at], "slow"),
+        sustainedLatency: sustained(rows[at], "p99"),
         sustainedSync: sustained(rows[at], "sync"),
       }),
     ),

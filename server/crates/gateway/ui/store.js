@@ -1,7 +1,7 @@
 // Reads, changes and watches keys. Keys are strings here, in the form of `show` in bytes.js.
 
 import { CallError, call, read as get, stream } from "./api.js";
-import { endOf, fromBase64, fromPercent, isSame, parse, show, toBase64, toPercent } from "./bytes.js";
+import { prefixEnd, fromBase64, fromPercent, isSame, parse, show, toBase64, toPercent } from "./bytes.js";
 import { isAvailable } from "./recent.js";
 
 const RETRY_MILLISECONDS = 1000;
@@ -12,13 +12,13 @@ const WRITE_TIMEOUT_MILLISECONDS = 15000;
 // The state of a key that does not exist.
 export const MISSING = { bytes: new Uint8Array(), revision: 0n, version: 0, lease: "0" };
 const encoded = (key) => toBase64(parse(key));
-const named = (key) => show(fromPercent(key));
+const decoded = (key) => show(fromPercent(key));
 
 // Returns the prefixes directly below a prefix, with the number and the size of their keys.
 export async function prefixes(prefix, signal) {
   const { prefixes: children } = await get(`prefixes.json?prefix=${toPercent(parse(prefix))}`, signal);
   return children.map(({ prefix: id, keys, bytes, is_estimate: isEstimate, has_children: hasChildren }) => ({
-    id: named(id),
+    id: decoded(id),
     keys,
     bytes,
     isEstimate,
@@ -30,7 +30,7 @@ export async function prefixes(prefix, signal) {
 export async function names(prefix, words, after, signal) {
   const [begin, query, last] = [prefix, words, after].map((text) => toPercent(parse(text)));
   const { count, items } = await get(`names.json?prefix=${begin}&words=${query}&after=${last}`, signal);
-  return { count, items: items.map(({ key, bytes }) => ({ key: named(key), bytes })) };
+  return { count, items: items.map(({ key, bytes }) => ({ key: decoded(key), bytes })) };
 }
 
 export const toVersion = (kv) =>
@@ -65,7 +65,7 @@ export async function readDeleted(key, signal) {
 
 // Waits until the cluster responds, and returns a key's state after all writes in the log. A plain read could overtake an unconfirmed
 // write. So this sends a write transaction, which goes through the log, with a condition that never holds.
-async function settle(name, signal) {
+async function readAfterBarrier(name, signal) {
   const compare = [{ key: name, target: "VERSION", result: "LESS", version: "0" }];
   const request = {
     compare,
@@ -95,7 +95,7 @@ export async function change(key, expected, bytes, report, signal) {
   const operation = bytes
     ? { request_put: { key: name, value: toBase64(bytes), lease: expected.lease } }
     : { request_delete_range: { key: name } };
-  const conflict = expected.revision ? "Another client changed this key." : `${key} exists already.`;
+  const conflict = expected.revision ? "Another client changed this key." : `${key} already exists.`;
   try {
     const { succeeded } = await call(
       "kv/txn",
@@ -110,7 +110,7 @@ export async function change(key, expected, bytes, report, signal) {
   report(
     "The cluster did not confirm this change, but may still apply it. The result appears here when the cluster responds again.",
   );
-  const { revision, bytes: newest } = await settle(name, signal);
+  const { revision, bytes: newest } = await readAfterBarrier(name, signal);
   if (revision === expected.revision) throw new CallError(503, "Nothing was written. Try again.");
   if (bytes ? revision && isSame(newest, bytes) : !revision) return;
   throw new CallError(412, `${conflict} Check the key's history to see whether your change was applied first.`);
@@ -135,12 +135,12 @@ export async function changed(prefix, options) {
 }
 
 // Yields lists of changes of the keys with this prefix, or a revision if the changes before it are compacted. Resumes after a broken
-// connection. `isOne`: watches only this key.
-export async function* watch(prefix, { signal, next = 0n, isOne = false, reportError = () => {} }) {
+// connection. `isSingleKey`: watches only this key.
+export async function* watch(prefix, { signal, next = 0n, isSingleKey = false, reportError = () => {} }) {
   const begin = parse(prefix);
-  const range = isOne
+  const range = isSingleKey
     ? { key: toBase64(begin) }
-    : { key: toBase64(begin.length ? begin : Uint8Array.of(0)), range_end: toBase64(endOf(begin)) };
+    : { key: toBase64(begin.length ? begin : Uint8Array.of(0)), range_end: toBase64(prefixEnd(begin)) };
   let isBroken = false;
   watching: while (!signal.aborted) {
     // A browser opens at most six connections to a member, so a hidden tab releases its own.
@@ -156,7 +156,7 @@ export async function* watch(prefix, { signal, next = 0n, isOne = false, reportE
           compact_revision: compacted,
           canceled,
           cancel_reason: reason,
-          fragment: isPart,
+          fragment: isFragment,
           header,
           events = [],
         } of stream("watch", request, AbortSignal.any([signal, hidden.signal]))) {
@@ -169,7 +169,7 @@ export async function* watch(prefix, { signal, next = 0n, isOne = false, reportE
           if (isBroken) reportError();
           isBroken = false;
           if (next === 0n) next = BigInt(header.revision) + 1n;
-          if (events.length && !isPart) next = BigInt(events.at(-1).kv.mod_revision) + 1n;
+          if (events.length && !isFragment) next = BigInt(events.at(-1).kv.mod_revision) + 1n;
           yield events.map(toChange);
         }
       }

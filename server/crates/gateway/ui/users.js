@@ -1,7 +1,7 @@
 // Users, roles, and the permissions that they give on a key.
 
 import { call } from "./api.js";
-import { encode, endOf, fromBase64, show as text } from "./bytes.js";
+import { encode, prefixEnd, fromBase64, show as text } from "./bytes.js";
 import { count, h, link, steps, table } from "./elements.js";
 
 const VERBS = { READ: "read", WRITE: "write", READWRITE: "read and write" };
@@ -20,7 +20,7 @@ function permission({ permType = "READ", key, range_end: rangeEnd }) {
           "span.key",
           !end.length
             ? text(start)
-            : to === hex(endOf(start))
+            : to === hex(prefixEnd(start))
               ? `${text(start)}…`
               : `${text(start)} up to ${isOpen ? "the last key" : text(end)}`,
         );
@@ -28,7 +28,7 @@ function permission({ permType = "READ", key, range_end: rangeEnd }) {
     const name = hex(encode(candidate));
     return end.length ? name >= (from === "00" ? "" : from) && (isOpen || name < to) : name === from;
   };
-  const isPrefix = end.length && to === hex(endOf(start));
+  const isPrefix = end.length && to === hex(prefixEnd(start));
   return {
     verb: VERBS[permType],
     keys,
@@ -87,11 +87,11 @@ export async function show({ main, signal, isReadOnly, user }) {
     );
   function render() {
     const rows = users.map((name, at) => {
-      const given = ofUsers[at].roles ?? [];
+      const granted = ofUsers[at].roles ?? [];
       return [
         h("strong", name),
-        given.join(", "),
-        given
+        granted.join(", "),
+        granted
           .flatMap((role) => permissions.get(role) ?? [])
           .filter(({ includes }) => !key.value || includes(key.value)),
       ];
@@ -100,7 +100,7 @@ export async function show({ main, signal, isReadOnly, user }) {
       table(
         "Users",
         ["User", "Roles", "Permissions"],
-        rows.filter(([, , all]) => all.length || !key.value).map(([name, given, all]) => [name, given, list(all)]),
+        rows.filter(([, , all]) => all.length || !key.value).map(([name, granted, all]) => [name, granted, list(all)]),
       ),
     );
   }

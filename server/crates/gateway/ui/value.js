@@ -9,7 +9,7 @@ const PAIRS_MAX = 2000000;
 const HEX_BYTES_MAX = 65536;
 // Indented JSON is not offered if it is this many times longer than the original.
 const JSON_GROWTH_MAX = 20;
-const SUMMARY_LETTERS_MAX = 160;
+const SUMMARY_LENGTH_MAX = 160;
 // Limits on a value that is shown as fields: its depth, the indentation levels of all its lines, and the length of a field's path.
 const DEPTH_MAX = 100;
 const INDENTATION_MAX = 2000000;
@@ -20,10 +20,10 @@ export const isBookkeeping = ([path, old, next]) =>
   (/((\b|_)t|T)ime(stamp)?$/.test(path) && [old, next].every((value) => /^"?(\d{4}-\d\d|\d{10})/.test(value)));
 // The summary of a larger value does not compare its fields.
 const SUMMARY_BYTES_MAX = 262144;
-const isNested = (value) => value !== null && typeof value === "object" && !(value instanceof Exact);
+const isNested = (value) => value !== null && typeof value === "object" && !(value instanceof RawNumber);
 
 // A number that would look different if JavaScript wrote it again, such as 1.10.
-class Exact {
+class RawNumber {
   constructor(text) {
     this.text = text;
   }
@@ -31,8 +31,10 @@ class Exact {
     return this.text;
   }
 }
-const exact = (_, value, context) =>
-  typeof value === "number" && context?.source && context.source !== String(value) ? new Exact(context.source) : value;
+const keepRawNumber = (_, value, context) =>
+  typeof value === "number" && context?.source && context.source !== String(value)
+    ? new RawNumber(context.source)
+    : value;
 
 // Inflates compressed values, and loads the names of protobuf fields when the first Kubernetes value needs them.
 export async function prepare(...values) {
@@ -45,7 +47,7 @@ export async function prepare(...values) {
 const toText = (value) => (isNested(value) ? "" : String(value));
 
 // Whether a parsed value can be formatted without exhausting the stack or the memory.
-function isTractable(object) {
+function isWithinLimits(object) {
   let indentation = 0;
   for (let level = [object], depth = 1; level.length; depth += 1) {
     for (const value of level) indentation += depth * (typeof value === "string" ? value.split("\n").length : 1);
@@ -58,14 +60,14 @@ function isTractable(object) {
 // Parses a value as an object or a list. Returns null if it is neither, or too complex.
 export function parse(stored) {
   const object = stored && decode(content(stored));
-  return object && isTractable(object) ? object : null;
+  return object && isWithinLimits(object) ? object : null;
 }
 
 function decode(bytes) {
   if (isKubernetes(bytes)) return toObject(bytes);
   if (!/[[{\s]/.test(String.fromCharCode(bytes[0]))) return null;
   try {
-    const found = JSON.parse(asText(bytes), exact);
+    const found = JSON.parse(asText(bytes), keepRawNumber);
     return isNested(found) ? found : null;
   } catch {
     return null;
@@ -136,12 +138,12 @@ function hex(bytes) {
   const lines = [];
   for (let at = 0; at < Math.min(bytes.length, HEX_BYTES_MAX); at += 16) {
     const row = [...bytes.subarray(at, at + 16)];
-    const letters = row.map((byte) => (byte > 31 && byte < 127 ? String.fromCharCode(byte) : ".")).join("");
+    const ascii = row.map((byte) => (byte > 31 && byte < 127 ? String.fromCharCode(byte) : ".")).join("");
     lines.push(
       `${row
         .map((byte) => byte.toString(16).padStart(2, "0"))
         .join(" ")
-        .padEnd(49)}${letters}`,
+        .padEnd(49)}${ascii}`,
     );
   }
   if (bytes.length > HEX_BYTES_MAX) lines.push(`… ${bytes.length - HEX_BYTES_MAX} bytes more`);
@@ -149,7 +151,7 @@ function hex(bytes) {
 }
 
 // Returns the formats in which a value can be shown, the clearest first: each is a name and a function that returns the text.
-export function forms(bytes) {
+export function formatsOf(bytes) {
   const object = parse(bytes);
   const plain = asText(bytes);
   const formats = [];
@@ -214,7 +216,7 @@ export function summary(before, after) {
       : (
           toText(object?.message ?? object?.note ?? "") ||
           (isObject(object) ? "" : (asText(after) ?? `${after.length} bytes`))
-        ).slice(0, SUMMARY_LETTERS_MAX);
+        ).slice(0, SUMMARY_LENGTH_MAX);
   }
   if (!diff.length) return isSame(before, after) ? "the same value again" : "a detail that is not shown here";
   const [path, old = "nothing", next = "nothing"] = diff.find((change) => !isBookkeeping(change)) ?? diff[0];

@@ -1,7 +1,7 @@
 // The Watch view: live changes, their rate, and filters.
 
 import { call } from "./api.js";
-import { isSame, typed } from "./bytes.js";
+import { isSame, inputKey } from "./bytes.js";
 import { FORBIDDEN, every, prefixOf, h, link, number, steps, table, time } from "./elements.js";
 import { timeOf } from "./recent.js";
 import * as store from "./store.js";
@@ -62,7 +62,7 @@ export async function show({ main, parameters: first, signal, reportError }) {
     placeholder: "words, -without",
     oninput: render,
   });
-  const quiet = h("input", { type: "checkbox", checked: true, oninput: render });
+  const hideHeartbeats = h("input", { type: "checkbox", checked: true, oninput: render });
   const [rate, status, pause] = [h("h1"), h("p", { role: "status" }), h("button", { type: "button", onclick: toggle })];
   const bars = h("svg", { viewBox: `0 0 ${SECONDS * 4} 30`, preserveAspectRatio: "none", "aria-hidden": "true" });
   const list = table("Changes", ["Time", "", "Key", "Change", " Revision"], []);
@@ -77,13 +77,13 @@ export async function show({ main, parameters: first, signal, reportError }) {
         {
           onsubmit: (event) => {
             event.preventDefault();
-            location.hash = `#/watch?prefix=${encodeURIComponent(typed(prefix))}`;
+            location.hash = `#/watch?prefix=${encodeURIComponent(inputKey(prefix))}`;
           },
         },
         rate,
         prefix,
         filter,
-        h("label", quiet, "Hide heartbeats"),
+        h("label", hideHeartbeats, "Hide heartbeats"),
         pause,
         bars,
       ),
@@ -94,7 +94,7 @@ export async function show({ main, parameters: first, signal, reportError }) {
 
   const matches = ({ words, isQuiet }) =>
     !words ||
-    (!(isQuiet && quiet.checked) &&
+    (!(isQuiet && hideHeartbeats.checked) &&
       filter.value
         .toLowerCase()
         .split(/\s+/)
@@ -167,10 +167,10 @@ export async function show({ main, parameters: first, signal, reportError }) {
   }
   function count() {
     rate.textContent = `${number(counts.slice(-10).reduce((sum, value) => sum + value) / 10)} changes/s`;
-    const most = Math.max(...counts, 4);
+    const max = Math.max(...counts, 4);
     bars.replaceChildren(
       ...counts.map((value, at) =>
-        h("rect", { x: at * 4, width: 3, y: 30 - (value / most) * 30, height: (value / most) * 30 }),
+        h("rect", { x: at * 4, width: 3, y: 30 - (value / max) * 30, height: (value / max) * 30 }),
       ),
     );
     counts.push(0);

@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn made_up_versions_do_not_fill_the_memory() {
+    fn version_cardinality_is_bounded() {
         for number in 0..10 * VERSIONS_MAX {
             count(CallType::Unary, Some(&number.to_string()));
         }

@@ -25,7 +25,7 @@ use tokio::sync::watch;
 use crate::body::{RequestBody, ResponseBody};
 use crate::chunked_body::ChunkedBody;
 use crate::executor::PollFirst;
-use crate::http2::{FrameStream, PingCount};
+use crate::http2::{FrameStream, PingEnforcer};
 use crate::protocol::{PREFACE, Protocol};
 
 /// Per-stream flow-control window. The default of 64 KiB would stall a 1.5 MiB put many times.
@@ -123,7 +123,6 @@ pub struct ConnectionOptions {
     pub ping_timeout: Option<Duration>,
 }
 
-/// How HTTP connections behave.
 struct HttpOptions {
     http1: http1::Builder,
     http2: http2::Builder<PollFirst>,
@@ -174,7 +173,7 @@ async fn peek(stream: &TcpStream) -> io::Result<Option<Protocol>> {
 }
 
 /// Reads enough bytes to detect the protocol, and returns a stream that replays them.
-async fn read_first(mut stream: BoxedStream) -> io::Result<(Protocol, BoxedStream)> {
+async fn detect_protocol(mut stream: BoxedStream) -> io::Result<(Protocol, BoxedStream)> {
     let mut first = Vec::with_capacity(PREFACE.len());
     let protocol = within_header_timeout(async {
         loop {
@@ -238,7 +237,7 @@ impl Serving {
     }
 
     /// Waits until draining starts.
-    pub async fn drained(&self) {
+    pub async fn until_draining(&self) {
         wait_for_drain(&mut self.draining.subscribe()).await;
     }
 
@@ -317,7 +316,7 @@ async fn serve_socket(
         // A Unix socket, or a client that sends its first bytes one by one.
         None => {
             let (protocol, rewound) =
-                read_first(stream).await.map_err(|error| error.to_string())?;
+                detect_protocol(stream).await.map_err(|error| error.to_string())?;
             stream = rewound;
             protocol
         }
@@ -358,7 +357,7 @@ async fn serve_tls(
     let stream: BoxedStream = Box::new(stream);
     let (protocol, stream) = match negotiated {
         Some(protocol) => (protocol, stream),
-        None => read_first(stream).await.map_err(|error| error.to_string())?,
+        None => detect_protocol(stream).await.map_err(|error| error.to_string())?,
     };
     let remote = remote.socket_address();
     serve_http(stream, protocol, remote, tls_extensions, endpoint, serving).await
@@ -390,10 +389,10 @@ async fn serve_http(
     let traffic = endpoint.traffic;
     let options = &serving.options;
     // As in etcd, where a TLS port that also serves HTTP uses net/http rather than grpc-go, and does not police pings.
-    let counts_pings =
+    let enforces_pings =
         protocol == Protocol::Http2 && (tls_extensions.is_none() || traffic == Traffic::Grpc);
-    let pings = counts_pings.then(|| PingCount::new(options.ping_interval_min));
-    let open_requests = pings.as_ref().map(PingCount::open_requests).unwrap_or_default();
+    let pings = enforces_pings.then(|| PingEnforcer::new(options.ping_interval_min));
+    let open_requests = pings.as_ref().map(PingEnforcer::open_requests).unwrap_or_default();
     let shared = Arc::clone(serving);
     let service = service_fn(move |mut request: Request<Incoming>| {
         if let Some(tls_extensions) = &tls_extensions {

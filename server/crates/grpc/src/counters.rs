@@ -392,7 +392,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_are_counted_wherever_frames_are_cut() {
+    fn messages_are_counted_across_frame_boundaries() {
         let mut stream = Vec::new();
         for length in [0_u32, 3, 300] {
             stream.push(0);

@@ -22,8 +22,8 @@ use crate::frame;
 /// The headers with a client's credentials.
 const CREDENTIAL_HEADERS: [&str; 2] = ["authorization", "token"];
 
-/// Services that can be called.
-pub trait Callee: Clone + Send + Sync + 'static {
+/// A gRPC service that can be called in-process.
+pub trait LocalService: Clone + Send + Sync + 'static {
     /// Handles a call.
     fn handle(&self, request: Request<RequestBody>) -> BoxFuture<'static, Response<ResponseBody>>;
 }
@@ -36,7 +36,7 @@ pub struct Caller<S> {
     extensions: Extensions,
 }
 
-impl<S: Callee> Caller<S> {
+impl<S: LocalService> Caller<S> {
     /// Uses these headers as gRPC metadata, and these extensions as the client's connection data.
     pub fn new(services: S, headers: HeaderMap, extensions: Extensions) -> Self {
         Self { services, headers, extensions }

@@ -58,7 +58,7 @@ impl Alarms {
     /// Loads the stored alarms.
     ///
     /// # Errors
-    /// [`EngineError`] if the read fails or a row is corrupt.
+    /// [`EngineError`] if the read fails or a row is corrupt. The member must stop.
     pub fn load(reader: &Reader) -> Result<Self, EngineError> {
         let alarms = Self::default();
         alarms.reload(reader)?;
@@ -68,7 +68,7 @@ impl Alarms {
     /// Reloads the alarms after a snapshot was installed.
     ///
     /// # Errors
-    /// [`EngineError`] if the read fails or a row is corrupt.
+    /// [`EngineError`] if the read fails or a row is corrupt. The member must stop.
     pub fn reload(&self, reader: &Reader) -> Result<(), EngineError> {
         let mut alarms = BTreeSet::new();
         for (key, _) in reader.scan_rows(Table::Alarms, b"")? {

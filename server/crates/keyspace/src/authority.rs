@@ -236,7 +236,7 @@ impl Keyspace {
     /// The active alarms of the authoritative cluster.
     ///
     /// # Errors
-    /// `request timed out` without a quorum, or the source's error while mirroring.
+    /// `request timed out` without a quorum, or the source's error while mirroring. Safe to retry.
     pub async fn handle_alarm(
         &self,
         request: AlarmRequest,
@@ -250,7 +250,7 @@ impl Keyspace {
     }
 
     /// Proposes a background maintenance command. Returns false if that is the source cluster's job.
-    pub(crate) async fn maintain(&self, request: Request) -> Result<bool, RequestError> {
+    pub(crate) async fn propose_maintenance(&self, request: Request) -> Result<bool, RequestError> {
         if self.is_mirroring() {
             return Ok(false);
         }

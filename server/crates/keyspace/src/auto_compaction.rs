@@ -87,7 +87,7 @@ impl Periodic {
         Some(revision)
     }
 
-    fn done(&mut self, revision: i64, now: Duration) {
+    fn record_success(&mut self, revision: i64, now: Duration) {
         self.compacted = revision;
         self.succeeded_at = now;
     }
@@ -127,7 +127,7 @@ async fn run_periodic(keyspace: &Keyspace, period: Duration) {
         let started_at = started.elapsed();
         match compact(keyspace, revision).await {
             Ok(()) => {
-                compactor.done(revision, started.elapsed());
+                compactor.record_success(revision, started.elapsed());
                 tracing::info!(
                     revision,
                     "compact-period" = ?period,
@@ -185,7 +185,7 @@ async fn run_by_revision(keyspace: &Keyspace, retention: i64) {
 
 async fn compact(keyspace: &Keyspace, revision: i64) -> Result<(), RequestError> {
     let request = Request::Compaction(CompactionRequest { revision, physical: false });
-    match keyspace.maintain(request).await {
+    match keyspace.propose_maintenance(request).await {
         // The store is already compacted past this revision.
         Ok(_) | Err(RequestError::Etcd(EtcdError::Compacted)) => Ok(()),
         Err(error) => Err(error),
@@ -207,7 +207,7 @@ mod tests {
             compactor.sample(i64::from(sample) + 1);
             let now = interval * (sample + 1);
             if let Some(revision) = compactor.due(now) {
-                compactor.done(revision, now);
+                compactor.record_success(revision, now);
                 compacted.push((sample + 1, revision));
             }
         }
@@ -234,7 +234,7 @@ mod tests {
             compactor.sample(7);
         }
         assert_eq!(compactor.due(10 * MINUTE), Some(7));
-        compactor.done(7, 10 * MINUTE);
+        compactor.record_success(7, 10 * MINUTE);
         assert_eq!(compactor.due(60 * MINUTE), None);
     }
 

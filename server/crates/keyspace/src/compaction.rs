@@ -23,7 +23,7 @@ const HASHED_BYTES_MAX: u64 = 64 << 20;
 /// State shared with the compaction thread: pending work, progress, and the hashes that etcd would have computed.
 pub struct Compaction {
     work: Mutex<Work>,
-    woken: Condvar,
+    wakeup: Condvar,
     finished: watch::Sender<i64>,
     hashes: Mutex<BTreeMap<i64, CompactionHash>>,
 }
@@ -49,7 +49,7 @@ impl Default for Compaction {
     fn default() -> Self {
         Self {
             work: Mutex::default(),
-            woken: Condvar::new(),
+            wakeup: Condvar::new(),
             finished: watch::Sender::new(0),
             hashes: Mutex::default(),
         }
@@ -104,13 +104,13 @@ impl Compaction {
     /// Wakes the compaction thread.
     pub fn wake(&self) {
         self.work.lock().pending = true;
-        self.woken.notify_one();
+        self.wakeup.notify_one();
     }
 
     /// Stops the thread after its current step.
     pub fn close(&self) {
         self.work.lock().closed = true;
-        self.woken.notify_one();
+        self.wakeup.notify_one();
     }
 
     /// Waits until the compaction at `revision` has physically finished on this member.
@@ -186,12 +186,12 @@ impl Compaction {
         match sleep_interval {
             Some(sleep_interval) => {
                 if !work.closed {
-                    self.woken.wait_for(&mut work, sleep_interval);
+                    self.wakeup.wait_for(&mut work, sleep_interval);
                 }
             }
             None => {
                 while !work.pending && !work.closed {
-                    self.woken.wait(&mut work);
+                    self.wakeup.wait(&mut work);
                 }
                 work.pending = false;
             }

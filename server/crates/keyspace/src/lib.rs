@@ -255,7 +255,7 @@ impl Keyspace {
         proposal: P,
         credentials: &Credentials,
     ) -> Result<P::Response, RequestError> {
-        self.execute(proposal.into_request(), credentials).await.map(P::read)
+        self.execute(proposal.into_request(), credentials).await.map(P::extract_response)
     }
 
     /// Proposes a request to this cluster's own log, even while mirroring.
@@ -327,7 +327,7 @@ impl Keyspace {
     /// temporarily. So this first catches up and finishes any pending compaction.
     ///
     /// # Errors
-    /// `request timed out` while the member is catching up, or a proposal error.
+    /// `request timed out` while the member is catching up, or a proposal error. Retrying is safe.
     pub async fn raise_no_space_if_full(&self, cost: u64) -> Result<bool, RequestError> {
         let member = self.replication.member_id;
         if self.state.alarms.is_raised(AlarmType::Nospace, member) {
@@ -363,7 +363,7 @@ impl Keyspace {
             member_id: member,
             alarm: alarm as i32,
         });
-        if self.maintain(request).await? {
+        if self.propose_maintenance(request).await? {
             let alarm = alarm.as_str_name();
             event(Level::Error, format!("Alarm {alarm} raised for {member:x}"));
         } else {

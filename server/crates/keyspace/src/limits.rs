@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The initial estimate of the size of a key-value pair.
-const FIRST_BYTES_PER_KEY: u64 = 256;
+const INITIAL_BYTES_PER_KEY: u64 = 256;
 
 /// Identifies the client that usage is charged to.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -93,7 +93,7 @@ impl Reservation {
     /// Reserves `amount` more.
     ///
     /// # Errors
-    /// `too many requests` if the client would exceed its limit.
+    /// `too many requests` if the client would exceed its limit. It should back off and retry.
     pub fn grow(&mut self, amount: u64) -> Result<(), EtcdError> {
         let resource = self.resource as usize;
         let max = self.limits.max[resource];
@@ -164,14 +164,14 @@ impl ListBudget {
         Self {
             free_kib: Arc::new(Semaphore::new(max_kib as usize)),
             max_kib,
-            bytes_per_key: AtomicU64::new(FIRST_BYTES_PER_KEY),
+            bytes_per_key: AtomicU64::new(INITIAL_BYTES_PER_KEY),
         }
     }
 
     /// Waits until there is room for `keys` pairs. A read that exceeds the budget waits until it can run alone.
     pub async fn reserve(&self, keys: u64, bytes_per_key: u64) -> Option<ListReservation> {
-        let learned = self.bytes_per_key.load(Ordering::Relaxed);
-        let bytes = keys.saturating_mul(learned.max(bytes_per_key));
+        let estimate = self.bytes_per_key.load(Ordering::Relaxed);
+        let bytes = keys.saturating_mul(estimate.max(bytes_per_key));
         let permits = kib(bytes).clamp(1, self.max_kib);
         // The semaphore is never closed.
         Arc::clone(&self.free_kib).acquire_many_owned(permits).await.ok()
@@ -179,15 +179,16 @@ impl ListBudget {
 
     /// Resizes a reservation to the actual response size if there is room, and updates the estimate.
     pub fn adjust(&self, reservation: &mut ListReservation, keys: u64, bytes: u64) {
-        if let Some(each) = bytes.checked_div(keys) {
+        if let Some(average) = bytes.checked_div(keys) {
             let before = self.bytes_per_key.load(Ordering::Relaxed);
-            let now = (before * 3 + each.max(1)).div_ceil(4);
-            self.bytes_per_key.store(now, Ordering::Relaxed);
+            let updated = (before * 3 + average.max(1)).div_ceil(4);
+            self.bytes_per_key.store(updated, Ordering::Relaxed);
         }
-        let (has, needs) = (reservation.num_permits(), kib(bytes).clamp(1, self.max_kib) as usize);
-        if has > needs {
-            drop(reservation.split(has - needs));
-        } else if let Ok(more) = u32::try_from(needs - has)
+        let (held, needed) =
+            (reservation.num_permits(), kib(bytes).clamp(1, self.max_kib) as usize);
+        if held > needed {
+            drop(reservation.split(held - needed));
+        } else if let Ok(more) = u32::try_from(needed - held)
             && let Ok(more) = Arc::clone(&self.free_kib).try_acquire_many_owned(more)
         {
             reservation.merge(more);
@@ -219,8 +220,8 @@ mod tests {
         // No limit for streams.
         let _streams = limits.reserve(&one, Resource::Streams, 1000).expect("no limit");
         // An oversized request is admitted if the client holds nothing else.
-        let large = limits.reserve(&one, Resource::Bytes, 500).expect("nothing else");
-        limits.reserve(&one, Resource::Bytes, 1).expect_err("something else");
+        let large = limits.reserve(&one, Resource::Bytes, 500).expect("nothing else is reserved");
+        limits.reserve(&one, Resource::Bytes, 1).expect_err("over the limit");
         drop(large);
         limits.reserve(&one, Resource::Bytes, 1).expect("free again");
     }
@@ -239,9 +240,9 @@ mod tests {
         let second = waiting.await.expect("room");
         assert_eq!(second.num_permits(), 60);
         drop((first, second));
-        let learned = budget.reserve(32, 1).await.expect("room");
-        assert_eq!(learned.num_permits(), 10);
-        drop(learned);
+        let estimate = budget.reserve(32, 1).await.expect("room");
+        assert_eq!(estimate.num_permits(), 10);
+        drop(estimate);
         // An oversized read takes the whole budget.
         let all = budget.reserve(1 << 40, 1).await.expect("room");
         assert_eq!(all.num_permits(), 100);

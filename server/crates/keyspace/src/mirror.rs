@@ -58,22 +58,21 @@ pub struct MirrorTracker {
     direct_writers: Mutex<DirectWriters>,
     /// Revisions of the writes that this member has forwarded but not yet reported to the other members.
     pub(crate) forwarded: Mutex<Vec<i64>>,
-    /// Whether the mirror is keeping up.
     stall_detector: StallDetector,
     /// The last member that offered to lead.
     candidate: watch::Sender<u64>,
     /// The source endpoint that members should try last, or empty.
     busy_endpoint: ArcSwap<String>,
     /// The last log index at startup. Leader reports up to it are stale.
-    replayed: Option<LogIndex>,
+    startup_index: Option<LogIndex>,
 }
 
 impl MirrorTracker {
-    /// Loads the stored record. `replayed` is the last log index at startup.
+    /// Loads the stored record. `startup_index` is the last log index at startup.
     ///
     /// # Errors
-    /// [`EngineError`] if the read fails or the row is corrupt.
-    pub fn load(reader: &Reader, replayed: Option<LogIndex>) -> Result<Self, EngineError> {
+    /// [`EngineError`] if the read fails or the row is corrupt. The member must stop.
+    pub fn load(reader: &Reader, startup_index: Option<LogIndex>) -> Result<Self, EngineError> {
         let mirror = Self {
             record: ArcSwap::default(),
             is_mirroring: AtomicBool::new(false),
@@ -85,7 +84,7 @@ impl MirrorTracker {
             stall_detector: StallDetector::default(),
             candidate: watch::Sender::default(),
             busy_endpoint: ArcSwap::default(),
-            replayed,
+            startup_index,
         };
         mirror.reload(reader)?;
         Ok(mirror)
@@ -94,7 +93,7 @@ impl MirrorTracker {
     /// Reloads the record after a snapshot was installed.
     ///
     /// # Errors
-    /// [`EngineError`] if the read fails or the row is corrupt.
+    /// [`EngineError`] if the read fails or the row is corrupt. The member must stop.
     pub fn reload(&self, reader: &Reader) -> Result<(), EngineError> {
         let row = reader.get_row(Table::Meta, MIRROR_ROW)?;
         let record = row.map(Record::decode).transpose().map_err(|error| {
@@ -156,7 +155,7 @@ impl MirrorTracker {
         self.record.load().as_ref().as_ref().map(Record::stage)
     }
 
-    /// Maps our `local_term` Raft term to the term that clients see. That must never decrease for the same cluster id, or
+    /// Maps the local Raft term to the term that clients see. That must never decrease for the same cluster id, or
     /// some clients would reject this cluster.
     pub fn term(&self, Term(local_term): Term) -> u64 {
         match &**self.record.load() {
@@ -203,7 +202,7 @@ impl MirrorTracker {
         };
         tokio::select! {
             biased;
-            here = published.wait_for(|published| *published >= revision) => here.is_ok(),
+            reached = published.wait_for(|published| *published >= revision) => reached.is_ok(),
             () = self.until(is_too_late) => false,
         }
     }
@@ -244,7 +243,7 @@ impl MirrorTracker {
             let permanent_error = problem.clone();
             let record = Record { permanent_error, ..record };
             self.write(applier, record);
-        } else if Some(index) > self.replayed {
+        } else if Some(index) > self.startup_index {
             self.stall_detector.record_report(problem.clone(), std::time::Instant::now());
             self.check_for_stall();
         }
@@ -351,7 +350,7 @@ impl Keyspace {
     /// not complete here.
     ///
     /// # Errors
-    /// [`RequestError::Unavailable`] if the stall is permanent or outlasts the request timeout.
+    /// [`RequestError::Unavailable`] if the stall is permanent or outlasts the request timeout. Safe to retry.
     pub async fn until_caught_up(&self) -> Result<(), RequestError> {
         let mirror = &self.state.mirror;
         let mut stall = mirror.stall_detector.watch();

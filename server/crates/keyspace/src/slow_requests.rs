@@ -166,10 +166,10 @@ fn text_of(name: &str, message: &impl Message) -> String {
 /// Formats the fields that are set: `key:"a" lease:7`. A truncated message shows its complete fields.
 pub fn text(descriptor: MessageDescriptor, encoded: &[u8]) -> String {
     let mut message = DynamicMessage::new(descriptor);
-    let is_whole = message.merge(encoded).is_ok();
+    let is_complete = message.merge(encoded).is_ok();
     let mut text = String::new();
     write_fields(&message, &mut text);
-    if !is_whole {
+    if !is_complete {
         text.push_str(" …");
     }
     text

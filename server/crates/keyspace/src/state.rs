@@ -75,15 +75,15 @@ pub struct State {
 }
 
 impl State {
-    /// Opens the state stored in `engine`. `replayed` is the last log index at startup: entries up to it may be
+    /// Opens the state stored in `engine`. `startup_index` is the last log index at startup: entries up to it may be
     /// applied again.
     ///
     /// # Errors
-    /// [`EngineError`] if a read fails or a row is corrupt.
+    /// [`EngineError`] if a read fails or a row is corrupt. The member must stop.
     pub fn open(
         engine: SharedEngine,
         tokens: TokenProvider,
-        replayed: Option<LogIndex>,
+        startup_index: Option<LogIndex>,
         pending: PendingRequests<Applied>,
         options: StateOptions,
     ) -> Result<Self, EngineError> {
@@ -96,12 +96,12 @@ impl State {
         let state = Self {
             applier: Mutex::new(applier),
             alarms: Alarms::load(&reader)?,
-            mirror: MirrorTracker::load(&reader, replayed)?,
+            mirror: MirrorTracker::load(&reader, startup_index)?,
             space: SpaceGauge::new(options.quota_bytes),
             warning_apply_duration: options.warning_apply_duration,
             hub: Hub::new(reader.clone(), options.watches),
             leases: LeaseManager::new(options.election_timeout, options.lease_checkpoints),
-            auth: AuthManager::new(tokens, options.bcrypt_cost, replayed),
+            auth: AuthManager::new(tokens, options.bcrypt_cost, startup_index),
             reader: ArcSwap::from_pointee(reader),
             store_options,
             pending,
@@ -151,7 +151,7 @@ impl State {
             applier,
             auth: self.auth.begin(),
             last_compaction,
-            compacts: false,
+            has_compaction: false,
             results: Vec::new(),
         })
     }
@@ -191,7 +191,7 @@ pub struct Batch<'a> {
     applier: MutexGuard<'a, Applier>,
     auth: AuthBatch,
     last_compaction: i64,
-    compacts: bool,
+    has_compaction: bool,
     /// Responses to requests of this member.
     results: Vec<(u64, Applied)>,
 }
@@ -202,7 +202,7 @@ impl<'a> Batch<'a> {
         &mut self.applier
     }
 
-    /// Executes the command of the entry at `index` and `term`. Set `is_own` if this member is waiting for the result.
+    /// Executes the command of the entry at `index` and `term`. Set `is_local` if this member awaits the result.
     /// Returns the client's error, if any.
     ///
     /// # Errors
@@ -212,17 +212,17 @@ impl<'a> Batch<'a> {
         command: &Command,
         term: Term,
         index: LogIndex,
-        is_own: bool,
+        is_local: bool,
     ) -> Result<Option<EtcdError>, EngineError> {
         let applied = self.apply(command, term, index)?;
         let revision = self.applier.compact_revision();
         if revision != self.last_compaction {
             self.state.compaction.queue_hash(self.last_compaction, revision);
             self.last_compaction = revision;
-            self.compacts = true;
+            self.has_compaction = true;
         }
         let rejection = applied.as_ref().err().copied();
-        if is_own {
+        if is_local {
             self.results.push((command.request_id, applied));
         }
         Ok(rejection)
@@ -261,12 +261,12 @@ impl<'a> Batch<'a> {
             Request::MirrorBatch(batch) => return self.apply_mirrored(batch, index),
             Request::CutoverStep(step) => {
                 let mirror = &self.state.mirror;
-                let counts = mirror.apply(&mut self.applier, step, term);
-                if counts && step.step() == Step::End && mirror.is_mirroring() {
+                let took_effect = mirror.apply(&mut self.applier, step, term);
+                if took_effect && step.step() == Step::End && mirror.is_mirroring() {
                     // From now on, the source decides when leases expire.
                     self.state.leases.load(&self.state.reader())?;
                 }
-                return Ok(Ok(CommandOutput::Cutover(counts)));
+                return Ok(Ok(CommandOutput::Cutover(took_effect)));
             }
             _ => {}
         }
@@ -338,7 +338,7 @@ impl<'a> Batch<'a> {
             state: self.state,
             committed,
             auth: self.auth,
-            compacts: self.compacts,
+            has_compaction: self.has_compaction,
             results: self.results,
         })
     }
@@ -350,14 +350,14 @@ pub struct WrittenBatch<'a> {
     state: &'a State,
     committed: Committed,
     auth: AuthBatch,
-    compacts: bool,
+    has_compaction: bool,
     results: Vec<(u64, Applied)>,
 }
 
 impl WrittenBatch<'_> {
     /// Makes the batch visible to readers and watchers, and completes the waiting requests.
     pub fn publish(self) {
-        let Self { state, committed, auth, compacts, results } = self;
+        let Self { state, committed, auth, has_compaction, results } = self;
         state.auth.publish(auth);
         state.update_size();
         let grew = !committed.events.is_empty() || !committed.lease_changes.is_empty();
@@ -368,7 +368,7 @@ impl WrittenBatch<'_> {
         count_leases(&committed.lease_changes);
         state.hub.publish(committed.events, committed.revision);
         state.mirror.publish(committed.revision);
-        if compacts {
+        if has_compaction {
             state.compaction.wake();
         }
         for (request_id, output) in results {

@@ -296,7 +296,7 @@ impl ExpiryQueue {
             .collect();
         if order.len() >= REVOKES_PER_SECOND as usize {
             order.sort_unstable();
-            spread(&mut order);
+            spread_deadlines(&mut order);
         }
         let mut entries = Vec::with_capacity(order.len());
         for (deadline, id) in order {
@@ -369,12 +369,12 @@ impl ExpiryQueue {
             {
                 break;
             }
-            let again = now + self.options.revoke_retry;
-            lease.retry_at = Some(again);
+            let next_retry = now + self.options.revoke_retry;
+            lease.retry_at = Some(next_retry);
             lease.is_expired = true;
             self.revoke_credit -= NANOS_PER_REVOKE;
             self.pending += 1;
-            reschedule_top(&mut self.expiries, again);
+            reschedule_top(&mut self.expiries, next_retry);
             due.push(entry.id);
         }
         due
@@ -516,11 +516,11 @@ impl ExpiryQueue {
 }
 
 /// Postpones sorted deadlines so that no second contains more than [`PROMOTION_REVOKES_PER_SECOND`].
-fn spread(order: &mut [(Duration, LeaseId)]) {
+fn spread_deadlines(order: &mut [(Duration, LeaseId)]) {
     let mut last_second = VecDeque::with_capacity(PROMOTION_REVOKES_PER_SECOND);
     for (deadline, _) in order {
         if last_second.len() == PROMOTION_REVOKES_PER_SECOND {
-            let oldest: Duration = last_second.pop_front().expect("it was just full");
+            let oldest: Duration = last_second.pop_front().expect("the window is full");
             *deadline = (*deadline).max(oldest + Duration::from_secs(1));
         }
         last_second.push_back(*deadline);
@@ -679,7 +679,7 @@ mod tests {
     }
 
     #[test]
-    fn revokes_are_limited_in_flight() {
+    fn in_flight_revocations_are_capped() {
         let mut queue = primary(ExpiryOptions::default());
         for id in (1..=100).map(LeaseId) {
             queue.grant(id, 2, seconds(0));
@@ -693,7 +693,7 @@ mod tests {
     }
 
     #[test]
-    fn revokes_are_limited_per_second() {
+    fn revocations_are_rate_limited() {
         let mut queue =
             primary(ExpiryOptions { pending_revokes: usize::MAX, ..ExpiryOptions::default() });
         for id in (1..=10_000).map(LeaseId) {
@@ -763,7 +763,7 @@ mod tests {
         let mut queue = primary(ExpiryOptions::default());
         queue.grant(LeaseId(7), 1_000_000, seconds(0));
         for at in 1..10_000 {
-            queue.renew(LeaseId(7), seconds(at)).expect("it lives");
+            queue.renew(LeaseId(7), seconds(at)).expect("the lease is active");
         }
         assert_eq!(queue.expiries.len(), 1);
     }
@@ -778,7 +778,7 @@ mod tests {
         }));
         queue.promote(Duration::ZERO, EXTEND);
         for id in (0..1_000_000).map(LeaseId) {
-            queue.renew(id, seconds(30)).expect("it lives");
+            queue.renew(id, seconds(30)).expect("the lease is active");
         }
         assert_eq!(queue.due(seconds(61), 1000), []);
         assert_eq!(queue.len(), 1_000_000);
@@ -888,7 +888,7 @@ mod tests {
                         Step::Expire(succeeds) => {
                             for id in queue.due(now, 3) {
                                 prop_assert!(primary);
-                                prop_assert!(expected[&id].alive_until <= now, "{:?} ended early", id);
+                                prop_assert!(expected[&id].alive_until <= now, "{:?} expired early", id);
                                 if succeeds {
                                     queue.revoke(id);
                                     expected.remove(&id);

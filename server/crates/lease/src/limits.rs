@@ -39,7 +39,7 @@ pub fn minimum_ttl_seconds(heartbeat_interval: Duration, election_timeout: Durat
 /// The TTL to grant: `requested`, raised to `minimum`. Call this once, before proposing, so that all members agree.
 ///
 /// # Errors
-/// [`TtlTooLarge`] above the maximum.
+/// [`TtlTooLarge`] above the maximum. Reject the grant.
 pub fn granted_ttl(requested: i64, minimum: i64) -> Result<i64, TtlTooLarge> {
     if requested > MAXIMUM_TTL_SECONDS {
         return Err(TtlTooLarge { requested });

@@ -88,7 +88,7 @@ impl Archivers {
     /// Looks up a key through the most recently connected archiver.
     ///
     /// # Errors
-    /// A message for the user if no archiver is connected, or it is busy, fails or times out.
+    /// [`LookupError::Busy`] and `Timeout` can be retried. Show `NoArchiver` and `Failed` to the user.
     pub async fn look_up(
         &self,
         key: Bytes,

@@ -46,29 +46,6 @@ struct PeerHash {
 }
 
 impl Member {
-    /// Hashes this member's keys at a revision, or at the current one for 0.
-    ///
-    /// # Errors
-    /// `Compacted` or `FutureRev` if the revision is unavailable, or an engine error.
-    pub async fn hash_kv(&self, revision: i64) -> Result<HashKv, RequestError> {
-        let reader = self.keyspace.reader();
-        let work = tokio::task::spawn_blocking(move || reader.hash_kv(revision));
-        match work.await {
-            Ok(hash) => Ok(hash?),
-            Err(_) => Err(EtcdError::Stopped.into()),
-        }
-    }
-
-    /// Converts a hash to etcd's response message.
-    pub fn hash_response(&self, hash: &HashKv) -> HashKvResponse {
-        HashKvResponse {
-            header: Some(self.keyspace.header_at(hash.revision)),
-            hash: hash.hash,
-            compact_revision: hash.compact_revision,
-            hash_revision: hash.hash_revision,
-        }
-    }
-
     /// Fetches the peers' hashes at a revision, concurrently.
     async fn peer_hashes(&self, revision: i64, timeout: Duration) -> Vec<PeerHash> {
         let directory = self.directory.current();
@@ -116,7 +93,7 @@ impl Member {
         })
     }
 
-    async fn raise_corrupt(&self, member: u64) {
+    async fn raise_corrupt_alarm(&self, member: u64) {
         if let Err(error) = self.keyspace.raise_alarm(AlarmType::Corrupt, member).await {
             tracing::warn!(%error, "failed to raise the CORRUPT alarm");
         }
@@ -178,7 +155,7 @@ impl Member {
         let after = self.keyspace.hash_kv(0).await?;
         let checked = peers.iter().filter(|peer| peer.hash.is_ok()).count();
         if let Some(member) = first_corrupt(self.replication.member_id, &before, &after, &peers) {
-            self.raise_corrupt(member).await;
+            self.raise_corrupt_alarm(member).await;
         }
         tracing::info!("number-of-peers-checked" = checked, "finished peer corruption check");
         Ok(())
@@ -244,7 +221,7 @@ impl Member {
                         "peer-ids" = format!("{member:x}"),
                         "Detected compaction hash mismatch"
                     );
-                    self.raise_corrupt(member).await;
+                    self.raise_corrupt_alarm(member).await;
                 }
                 Ok(Some(revision))
             }
@@ -304,7 +281,7 @@ enum Verdict {
 }
 
 fn compare_hashes(leader: u64, local: &HashKv, peers: &[PeerHash]) -> Verdict {
-    let mut members_of = BTreeMap::from([(local.hash, vec![leader])]);
+    let mut members_by_hash = BTreeMap::from([(local.hash, vec![leader])]);
     let mut checked = 0;
     for PeerHash { member, hash } in peers {
         let Ok(hash) = hash else { continue };
@@ -312,19 +289,19 @@ fn compare_hashes(leader: u64, local: &HashKv, peers: &[PeerHash]) -> Verdict {
             continue;
         }
         checked += 1;
-        members_of.entry(hash.hash).or_default().push(*member);
+        members_by_hash.entry(hash.hash).or_default().push(*member);
     }
-    if members_of.len() == 1 {
+    if members_by_hash.len() == 1 {
         return if checked == peers.len() { Verdict::Equal } else { Verdict::Unknown { checked } };
     }
     let members = peers.len() + 1;
     let quorum = members / 2 + 1;
     let quorum_hash =
-        members_of.iter().find(|(_, members)| members.len() >= quorum).map(|(hash, _)| *hash);
+        members_by_hash.iter().find(|(_, members)| members.len() >= quorum).map(|(hash, _)| *hash);
     match quorum_hash {
         Some(quorum_hash) => {
-            members_of.remove(&quorum_hash);
-            Verdict::Corrupt(members_of.into_values().flatten().collect())
+            members_by_hash.remove(&quorum_hash);
+            Verdict::Corrupt(members_by_hash.into_values().flatten().collect())
         }
         None => {
             tracing::error!(
@@ -512,7 +489,7 @@ mod tests {
         assert_eq!(verdict, Verdict::Unknown { checked: 1 });
         let verdict = compare_hashes(1, &local, &[peer(2, hash(9, 4)), peer(3, local)]);
         assert_eq!(verdict, Verdict::Unknown { checked: 1 });
-        assert_eq!(compare_hashes(1, &local, &[]), Verdict::Equal, "alone");
+        assert_eq!(compare_hashes(1, &local, &[]), Verdict::Equal, "a single member");
     }
 
     #[test]
@@ -541,11 +518,11 @@ mod tests {
         assert_eq!(corrupt(peer(2, local)), None);
         assert_eq!(corrupt(unresponsive(2)), None);
         assert_eq!(corrupt(peer(2, hash(9, 5))), Some(2));
-        assert_eq!(corrupt(peer(2, hash(9, 4))), None, "it will compact too");
+        assert_eq!(corrupt(peer(2, hash(9, 4))), None, "its compaction is pending");
         assert_eq!(corrupt(peer(2, hash(1, 6))), Some(2));
         let ahead = HashKv { revision: 11, ..local };
         assert_eq!(corrupt(peer(2, ahead)), Some(2));
-        let moved = first_corrupt(1, &local, &hash(2, 5), &[]);
-        assert_eq!(moved, Some(1), "the leader's own data changed");
+        let corrupt_member = first_corrupt(1, &local, &hash(2, 5), &[]);
+        assert_eq!(corrupt_member, Some(1), "the leader's own data changed");
     }
 }

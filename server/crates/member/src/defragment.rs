@@ -37,7 +37,7 @@ impl Member {
     /// Defragments this member's store. Concurrent calls are serialized.
     ///
     /// # Errors
-    /// `Unknown` if the disk has no room for a second copy of the data, or an engine error.
+    /// `Unknown` if the disk has no room for a second copy of the data: free space and retry. Otherwise an engine error.
     pub async fn defragment(&self) -> Result<(), RequestError> {
         let _guard = self.defragmenting.lock().await;
         let started = Instant::now();

@@ -75,9 +75,9 @@ pub struct MemberOptions {
     pub compact_hash_check_interval: Option<Duration>,
     /// Whether to run the self-check, which rebuilds a diverged member. Off if any of etcd's checks is enabled.
     pub self_check_enabled: bool,
-    /// `--scrub-interval`. `None`: only on request.
+    /// `--scrub-interval`. `None` disables scheduled scrubs.
     pub scrub_interval: Option<Duration>,
-    /// `--scrub-bytes-per-second`. 0: no limit.
+    /// `--scrub-bytes-per-second`, or 0 for no limit.
     pub scrub_bytes_per_second: u64,
     /// The directories in which a repair quarantines files.
     pub quarantine_directories: Vec<PathBuf>,

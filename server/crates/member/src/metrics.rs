@@ -11,13 +11,13 @@ use crate::Member;
 /// Adds the member's metrics to `families`.
 ///
 /// # Errors
-/// An [`EngineError`] if the store's size or key count cannot be read.
+/// An [`EngineError`] if the store's size or key count cannot be read. `families` is then incomplete.
 pub fn collect(member: &Member, families: &mut Families) -> Result<(), EngineError> {
     identity(member, families);
     leadership(member, families);
     peers(member, families);
     consensus(&member.replication.consensus.counters(), families);
-    let timed_out = member.replication.unconfirmed_reads() as f64;
+    let timed_out = member.replication.read_index_timeouts() as f64;
     families.add("etcd_server_slow_read_indexes_total", timed_out);
     store(member, families)?;
     storage_health(member, families);

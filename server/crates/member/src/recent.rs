@@ -23,17 +23,17 @@ use crate::Member;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 /// Enough for 15 minutes.
-const MEASUREMENTS_MAX: usize = 181;
+const SAMPLES_MAX: usize = 181;
 /// Timeout for fetching a peer's samples. They are omitted if it expires.
 const PEER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Unix time, requests per second, p50 and p99 request latency, p99 log sync latency, bytes in use, watchers, CPU cores
 /// in use, revision. Latencies are in seconds, or NaN (`null` in JSON) without data.
-type Measurement = [f64; 9];
+type Sample = [f64; 9];
 
 /// This member's latest samples.
 #[derive(Debug, Default)]
-pub(crate) struct Recent(Mutex<VecDeque<Measurement>>);
+pub(crate) struct Recent(Mutex<VecDeque<Sample>>);
 
 /// Rounds to microseconds to keep the response small.
 fn round_to_micros(seconds: Option<f64>) -> f64 {
@@ -46,7 +46,7 @@ fn cpu_seconds() -> f64 {
 }
 
 /// Takes a sample every five seconds.
-pub(crate) async fn measure(member: Arc<Member>) {
+pub(crate) async fn sample_periodically(member: Arc<Member>) {
     let id = member.replication.member_id;
     event(Level::Info, format!("{id:x} started"));
     let mut ticks = tokio::time::interval(INTERVAL);
@@ -61,7 +61,7 @@ pub(crate) async fn measure(member: Arc<Member>) {
         before = Instant::now();
         let cpu_before = std::mem::replace(&mut cpu, cpu_seconds());
         let reader = member.keyspace.reader();
-        let measurement = [
+        let sample = [
             now().round(),
             (requests.count() as f64 / seconds * 10.0).round() / 10.0,
             round_to_micros(requests.quantile(0.5)),
@@ -72,11 +72,11 @@ pub(crate) async fn measure(member: Arc<Member>) {
             round_to_micros(Some((cpu - cpu_before) / seconds)),
             reader.revision() as f64,
         ];
-        let mut measurements = member.recent.0.lock();
-        if measurements.len() == MEASUREMENTS_MAX {
-            measurements.pop_front();
+        let mut samples = member.recent.0.lock();
+        if samples.len() == SAMPLES_MAX {
+            samples.pop_front();
         }
-        measurements.push_back(measurement);
+        samples.push_back(sample);
     }
 }
 
@@ -87,12 +87,11 @@ impl Member {
         let now = now();
         let since = now - f64::from(seconds);
         let disk = self.disk_space();
-        let measurements = self.recent.0.lock();
-        let measurements: Vec<&Measurement> =
-            measurements.iter().filter(|measurement| measurement[0] > since).collect();
+        let samples = self.recent.0.lock();
+        let samples: Vec<&Sample> = samples.iter().filter(|sample| sample[0] > since).collect();
         json!({
             "time": now,
-            "runs_for_seconds": self.started.elapsed().as_secs(),
+            "uptime_seconds": self.started.elapsed().as_secs(),
             "version": version::METASTORE_VERSION,
             "is_ready": *self.ready.borrow(),
             "resident_bytes": process::resident_bytes(),
@@ -105,7 +104,7 @@ impl Member {
             "storage_problem": self.health.problem(),
             // 0 except on the leader.
             "mirror_source_revision": METRICS.mirror_source_revision.get(),
-            "measurements": measurements,
+            "measurements": samples,
             "events": events_since(since),
         })
     }
@@ -114,7 +113,7 @@ impl Member {
     /// members. An anonymous client gets only what `/metrics` and `/health` of this member reveal.
     ///
     /// # Errors
-    /// An [`EngineError`] other than corruption, if the key count cannot be read.
+    /// An [`EngineError`] other than corruption, if the key count cannot be read. Return it to the client.
     pub async fn recent(&self, seconds: u32, is_anonymous: bool) -> Result<Value, EngineError> {
         let id = self.replication.member_id;
         let mut members = self.directory.list();
@@ -160,7 +159,7 @@ impl Member {
         let is_local = record.id == self.replication.member_id;
         let mut record = record.clone();
         if is_local {
-            // The cluster may not have them yet.
+            // They may not be published yet.
             record.name.clone_from(&self.options.name);
             record.client_urls.clone_from(&self.options.client_urls);
         }

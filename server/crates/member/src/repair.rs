@@ -97,7 +97,7 @@ impl Member {
             let consensus = &self.replication.consensus;
             consensus.call_peer(leader, call as u32, Bytes::new(), timeout).await.ok()
         };
-        let status = call(PeerCall::Status, self.replication.report_timeout()).await;
+        let status = call(PeerCall::Status, self.replication.status_timeout()).await;
         let status = status.and_then(|body| PeerResponse::read(body).ok());
         if !status.is_some_and(|status: StatusResponse| is_intact(&status.errors)) {
             return false;

@@ -18,7 +18,7 @@ use crate::status::DISK_IS_LOW;
 
 const FILE_NAME: &str = "reserve";
 /// Enough for a log segment and a memtable flush.
-const WORKING_BYTES: u64 = 128 << 20;
+const HEADROOM_BYTES: u64 = 128 << 20;
 /// No reserve is created above this much free space, so that copies of the directory do not include it.
 const SKIP_ABOVE_FREE_BYTES: u64 = 4 << 30;
 /// How often the free space is checked.
@@ -28,13 +28,13 @@ const INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) fn free_and_reserve_bytes(directory: &Path) -> io::Result<(u64, u64)> {
     let disk = statvfs(directory)?;
     let free = if rustix::process::geteuid().is_root() { disk.f_bfree } else { disk.f_bavail };
-    Ok((free * disk.f_frsize, WORKING_BYTES.min(disk.f_blocks * disk.f_frsize / 4)))
+    Ok((free * disk.f_frsize, HEADROOM_BYTES.min(disk.f_blocks * disk.f_frsize / 4)))
 }
 
 /// Frees the reserve if the disk is nearly full. Call it at startup, before any write.
 pub fn release_if_needed(member_directory: &Path) {
     if let Ok((free, _)) = free_and_reserve_bytes(member_directory)
-        && free < WORKING_BYTES
+        && free < HEADROOM_BYTES
         && fs::remove_file(member_directory.join(FILE_NAME)).is_ok()
     {
         tracing::warn!(
@@ -52,7 +52,7 @@ fn replenish(member_directory: &Path) -> io::Result<bool> {
         return Ok(false);
     }
     let (free, bytes) = free_and_reserve_bytes(member_directory)?;
-    if (bytes + WORKING_BYTES..SKIP_ABOVE_FREE_BYTES).contains(&free) {
+    if (bytes + HEADROOM_BYTES..SKIP_ABOVE_FREE_BYTES).contains(&free) {
         fallocate(File::create(&path)?, FallocateFlags::empty(), 0, bytes)?;
     }
     Ok(free < bytes / 4 * 3)

@@ -58,7 +58,7 @@ impl Member {
     /// Runs a scrub, once any scrub in progress has finished. Corruption is reported in the response.
     ///
     /// # Errors
-    /// The I/O error if the scrub cannot complete, for example on a full disk. `Stopped` if its thread has died.
+    /// An I/O error if the scrub cannot complete, as on a full disk, or `Stopped` if its thread has died. Safe to retry.
     pub async fn scrub(self: &Arc<Self>, rate: ScrubRate) -> Result<ScrubResponse, RequestError> {
         if !self.options.has_threads {
             return self.scrub_blocking(ScrubRate::Urgent);

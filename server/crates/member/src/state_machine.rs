@@ -92,7 +92,7 @@ fn needs_newer_version() -> String {
 ///
 /// # Errors
 /// A message if the command is malformed, or needs a newer version.
-pub(crate) fn read_command(bytes: Bytes) -> Result<Command, String> {
+pub(crate) fn decode_command(bytes: Bytes) -> Result<Command, String> {
     let command: Command = decode_replicated(bytes)?;
     check_keyspace(command.keyspace)?;
     // prost would decode an unknown step as the default one.
@@ -114,7 +114,7 @@ impl Entry {
             payload: match entry.payload {
                 EntryPayload::Blank => Payload::Blank,
                 EntryPayload::Command(bytes) => {
-                    Payload::Command(read_command(bytes).map_err(cannot_apply)?)
+                    Payload::Command(decode_command(bytes).map_err(cannot_apply)?)
                 }
                 EntryPayload::Membership(bytes) => {
                     Payload::Membership(decode_replicated(bytes).map_err(cannot_apply)?)
@@ -156,7 +156,7 @@ impl StateMachine {
     /// Opens the state machine on the engine that `keyspace` already uses.
     ///
     /// # Errors
-    /// An [`EngineError`] if the snapshots, the applied position or the member list are unreadable or corrupt.
+    /// A fatal [`EngineError`] if the snapshots, the applied position or the member list are unreadable or corrupt.
     pub fn open(
         member_id: u64,
         engines: EngineDirectory,
@@ -220,7 +220,7 @@ impl StateMachine {
             assert!(
                 state.position.is_none_or(|applied| applied.index + 1 == position.index),
                 "entry {position:?} does not follow the applied {:?}: the log and the state \
-                 machine of this member are out of step",
+                 machine of this member are inconsistent",
                 state.position
             );
             state.position = Some(position);
@@ -280,7 +280,7 @@ impl StateMachine {
     }
 
     /// Reports corruption, so that the member repairs itself on restart.
-    fn failed(&self, error: &EngineError) -> StateMachineError {
+    fn report_error(&self, error: &EngineError) -> StateMachineError {
         self.engines.health().check(error);
         StateMachineError(error.to_string())
     }
@@ -350,11 +350,11 @@ impl state_machine::StateMachine for StateMachine {
         entries: Vec<CommittedEntry>,
         memberships: Vec<Bytes>,
     ) -> Result<(), StateMachineError> {
-        self.apply_all(entries, memberships).map_err(|error| self.failed(&error))
+        self.apply_all(entries, memberships).map_err(|error| self.report_error(&error))
     }
 
     fn build_snapshot(&self) -> Result<SnapshotFiles, StateMachineError> {
-        self.build().map_err(|error| self.failed(&error))
+        self.build().map_err(|error| self.report_error(&error))
     }
 
     fn current_snapshot(&self) -> Option<SnapshotFiles> {
@@ -364,7 +364,7 @@ impl state_machine::StateMachine for StateMachine {
     }
 
     fn incoming_directory(&self) -> Result<PathBuf, StateMachineError> {
-        self.engines.incoming_directory().map_err(|error| self.failed(&error))
+        self.engines.incoming_directory().map_err(|error| self.report_error(&error))
     }
 
     fn verify_snapshot(
@@ -393,7 +393,7 @@ impl state_machine::StateMachine for StateMachine {
         METRICS.snapshot_apply_in_progress.set(1);
         let result = self.install(directory);
         METRICS.snapshot_apply_in_progress.set(0);
-        result.map_err(|error| self.failed(&error))?;
+        result.map_err(|error| self.report_error(&error))?;
         METRICS.received_snapshot_install.observe(started.elapsed().as_secs_f64());
         tracing::info!("incoming-leader-snapshot-index" = index, "applied snapshot");
         let installed = self.applied();

@@ -18,7 +18,7 @@ impl Member {
     /// The response to Maintenance.Status.
     ///
     /// # Errors
-    /// An engine error if the store's size cannot be read.
+    /// An engine error if the store's size cannot be read. Return it to the client.
     pub fn status(&self) -> Result<StatusResponse, RequestError> {
         let keyspace = &self.keyspace;
         let status = self.replication.status();
@@ -64,12 +64,12 @@ impl Member {
     /// Returns the status of the given member, or of this member for 0.
     ///
     /// # Errors
-    /// `MemberNotFound`, `Unknown` if the member is unreachable, or an engine error.
+    /// `MemberNotFound`, an engine error, or `Unknown` if the member is unreachable, which can be retried.
     pub async fn status_of(&self, member: u64) -> Result<StatusResponse, RequestError> {
         if self.is_this_member(member) {
             return self.status();
         }
-        let timeout = self.replication.report_timeout();
+        let timeout = self.replication.status_timeout();
         self.call_member(member, PeerCall::Status, Bytes::new(), timeout).await
     }
 }

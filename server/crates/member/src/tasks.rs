@@ -32,10 +32,10 @@ const LEASE_TICK: Duration = Duration::from_millis(500);
 const REVOKES_PER_TICK: usize = 500;
 /// How often expired tokens are removed. Their expiry is exact regardless.
 const TOKEN_TICK: Duration = Duration::from_secs(1);
-/// Checks for due progress notifications per progress interval.
+/// How many times per progress interval the hub checks for due notifications.
 const PROGRESS_TICKS: u32 = 10;
 /// How often open file descriptors are counted, as in etcd.
-const FILES_INTERVAL: Duration = Duration::from_secs(10 * 60);
+const FILE_DESCRIPTOR_CHECK_INTERVAL: Duration = Duration::from_secs(10 * 60);
 /// Delay before retrying an internal proposal.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -52,7 +52,7 @@ pub fn start(member: &Arc<Member>, bootstrap: Option<Bootstrap>) {
         expire_tokens(clone_member()).boxed(),
         monitor_quota(clone_member()).boxed(),
         monitor_file_descriptors(clone_member()).boxed(),
-        recent::measure(clone_member()).boxed(),
+        recent::sample_periodically(clone_member()).boxed(),
         defragment_at_start(clone_member()).boxed(),
         defragment::replace_oversized_snapshots(clone_member()).boxed(),
         scrub::run(clone_member()).boxed(),
@@ -75,7 +75,7 @@ pub fn start(member: &Arc<Member>, bootstrap: Option<Bootstrap>) {
 /// Spawns the background threads. They call `fatal` if the process must exit.
 ///
 /// # Errors
-/// An I/O error if a thread cannot be spawned.
+/// An I/O error if a thread cannot be spawned. The process must exit.
 pub fn start_threads(
     member: &Arc<Member>,
     fatal: impl Fn(String) + Clone + Send + 'static,
@@ -177,7 +177,7 @@ async fn begin_leadership(member: &Arc<Member>, term: Term, bootstrap: Option<Bo
         loop {
             // While mirroring, the source cluster decides when leases expire.
             mirror.until_authoritative().await;
-            lead(member, term, bootstrap.clone()).await;
+            promote_lessor_and_bootstrap(member, term, bootstrap.clone()).await;
             tokio::select! {
                 () = mirror.until_mirroring() => {}
                 _ = status.wait_for(|status| status.term != term) => return,
@@ -211,13 +211,17 @@ async fn abort_stale_rollback(member: &Member, term: Term) {
     }
 }
 
-async fn lead(member: &Arc<Member>, term: Term, bootstrap: Option<Bootstrap>) {
-    let extend = member.replication.election_timeout();
+async fn promote_lessor_and_bootstrap(
+    member: &Arc<Member>,
+    term: Term,
+    bootstrap: Option<Bootstrap>,
+) {
+    let lease_extension = member.replication.election_timeout();
     if !leadership::begin_leadership(
         &member.replication.consensus,
         member.keyspace.leases(),
         term,
-        extend,
+        lease_extension,
     )
     .await
     {
@@ -386,7 +390,7 @@ pub async fn monitor_file_descriptors(member: Arc<Member>) {
             tracing::warn!(used, limit, "80% of file descriptors are used");
         }
         tokio::select! {
-            () = tokio::time::sleep(FILES_INTERVAL) => {}
+            () = tokio::time::sleep(FILE_DESCRIPTOR_CHECK_INTERVAL) => {}
             () = member.replication.stopped() => return,
         }
     }

@@ -57,11 +57,11 @@ pub struct Mirror {
     /// The number of watch responses received.
     responses_received: AtomicU64,
     /// How many consecutive watches delivered nothing although the source had changes.
-    silent_watches: AtomicU32,
+    idle_watch_timeouts: AtomicU32,
     /// Whether changes are being applied.
     is_applying: AtomicBool,
     /// The revision up to which both histories matched at the last comparison, and its time.
-    compared: Mutex<Option<(i64, Instant)>>,
+    last_comparison: Mutex<Option<(i64, Instant)>>,
     /// Held during a cutover or rollback.
     cutover_lock: tokio::sync::Mutex<()>,
     /// Where snapshots of the source are stored temporarily.
@@ -86,9 +86,9 @@ impl Mirror {
             source,
             active_cutover: Mutex::default(),
             responses_received: AtomicU64::default(),
-            silent_watches: AtomicU32::default(),
+            idle_watch_timeouts: AtomicU32::default(),
             is_applying: AtomicBool::default(),
-            compared: Mutex::default(),
+            last_comparison: Mutex::default(),
             cutover_lock: tokio::sync::Mutex::default(),
             directory,
             auth_copy_lock: tokio::sync::Mutex::default(),
@@ -96,13 +96,13 @@ impl Mirror {
         tokio::spawn(Arc::clone(&mirror).run());
         tokio::spawn(Arc::clone(&mirror).report_forwarded());
         tokio::spawn(Arc::clone(&mirror).check_for_stall());
-        tokio::spawn(Arc::clone(&mirror).stay_connected());
+        tokio::spawn(Arc::clone(&mirror).maintain_connections());
         mirror
     }
 
     /// Keeps a connection to every source endpoint, since opening one may be impossible by the time this member
     /// becomes leader or another endpoint fails.
-    async fn stay_connected(self: Arc<Self>) {
+    async fn maintain_connections(self: Arc<Self>) {
         loop {
             self.keyspace.mirror().until_mirroring().await;
             self.source.connect_all().await;
@@ -147,6 +147,6 @@ impl Mirror {
 
     /// The revision up to which this member last verified that both histories match, and when.
     pub fn last_comparison(&self) -> Option<(i64, Instant)> {
-        *self.compared.lock()
+        *self.last_comparison.lock()
     }
 }

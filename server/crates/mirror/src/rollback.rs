@@ -69,14 +69,14 @@ impl Mirror {
             return Err(CutoverError::NotLeader);
         }
         if !self.keyspace.mirror().is_authoritative() {
-            return Err(CutoverError::Rejected(self.authoritative_cluster()));
+            return Err(CutoverError::Rejected(self.describe_authority()));
         }
         // A rollback keeps running after its client disconnects.
         let _guard = self.cutover_lock.try_lock().map_err(|_| CutoverError::Running)?;
         let not_started = |error: IngestError| CutoverError::Rejected(error.to_string());
         let mut replay = Replay::begin(self).await.map_err(not_started)?;
         let leases = Arc::clone(&replay.leases);
-        let all = async {
+        let rollback = async {
             replay.catch_up().await.map_err(not_started)?;
             if !self.keyspace.replication().is_leader() {
                 return Err(CutoverError::NotLeader);
@@ -103,7 +103,7 @@ impl Mirror {
             outcome
         };
         tokio::select! {
-            outcome = all => outcome,
+            outcome = rollback => outcome,
             never = self.keep_alive(&leases) => match never {},
         }
     }
@@ -147,12 +147,12 @@ impl<'a> Replay<'a> {
             revision: header.revision,
             leases: Arc::new(Mutex::new(leases.leases.iter().map(|lease| lease.id).collect())),
         };
-        replay.check_users().await?;
+        replay.check_auth().await?;
         Ok(replay)
     }
 
-    async fn check_users(&self) -> Result<(), IngestError> {
-        if self.mirror.has_same_users().await? {
+    async fn check_auth(&self) -> Result<(), IngestError> {
+        if self.mirror.is_auth_in_sync().await? {
             Ok(())
         } else {
             Err(rejected(
@@ -164,16 +164,16 @@ impl<'a> Replay<'a> {
 
     /// Replays until the target has nearly caught up, and compares both histories.
     async fn catch_up(&mut self) -> Result<(), IngestError> {
-        self.replay_until_close().await?;
+        self.replay_until_nearly_caught_up().await?;
         self.copy_compaction(true).await?;
         let endpoint = self.mirror.source.spare_endpoint().await;
-        let compared = self.mirror.compare_at(self.revision, &endpoint).await;
+        let compared = self.mirror.compare_hashes_at(self.revision, &endpoint).await;
         compared.map_err(rejected)?;
-        self.replay_until_close().await
+        self.replay_until_nearly_caught_up().await
     }
 
     /// Replays until the lag stops shrinking.
-    async fn replay_until_close(&mut self) -> Result<(), IngestError> {
+    async fn replay_until_nearly_caught_up(&mut self) -> Result<(), IngestError> {
         let mut min_lag = i64::MAX;
         let mut stalled_rounds = 0;
         while stalled_rounds < STALLED_ROUNDS_MAX {
@@ -309,7 +309,7 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
-    /// Grants and revokes leases until both clusters have the same. All revisions have been replayed, so revoking
+    /// Grants and revokes leases until they match on both clusters. All revisions have been replayed, so revoking
     /// deletes no keys.
     async fn copy_leases(&self) -> Result<(), IngestError> {
         let local = self.mirror.keyspace.leases().by_expiry();
@@ -357,7 +357,7 @@ impl<'a> Replay<'a> {
         while self.replay_batch().await? > 0 {}
         self.copy_leases().await?;
         self.copy_compaction(false).await?;
-        self.check_users().await?;
+        self.check_auth().await?;
         let target_revision = self.mirror.source.header().await?.revision;
         let is_complete = target_revision == self.revision
             && self.mirror.step(Step::End, cutover_id, target_revision).await?;

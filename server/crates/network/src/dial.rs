@@ -24,7 +24,7 @@ const ATTEMPT_DELAY: Duration = Duration::from_millis(200);
 /// unresponsive address would block the next one of the same family.
 ///
 /// # Errors
-/// The resolver's error, or that of the last attempt to fail.
+/// The resolver's error, or that of the last attempt to fail. Safe to retry.
 pub async fn connect(host: &str, port: u16, local: Option<IpAddr>) -> io::Result<TcpStream> {
     let is_usable = |remote: &SocketAddr| local.is_none_or(|ip| ip.is_ipv4() == remote.is_ipv4());
     let addresses = lookup_host((host, port)).await?.filter(is_usable).collect();
@@ -34,7 +34,7 @@ pub async fn connect(host: &str, port: u16, local: Option<IpAddr>) -> io::Result
 /// Like [`connect`], for `host:port`.
 ///
 /// # Errors
-/// `InvalidInput` if the address has no port, or an I/O error if resolving or connecting fails.
+/// `InvalidInput` if the address has no port. Errors from resolving or connecting are safe to retry.
 pub async fn connect_to(address: &str) -> io::Result<TcpStream> {
     let (host, port) = host_and_port(address)?;
     connect(&host, port, None).await
@@ -44,7 +44,7 @@ pub async fn connect_to(address: &str) -> io::Result<TcpStream> {
 /// to loopback addresses.
 ///
 /// # Errors
-/// An I/O error if the address is invalid, connecting fails, or the proxy rejects the tunnel.
+/// `InvalidInput` if the address has no port. Errors from connecting or from the proxy are safe to retry.
 pub async fn connect_through_proxy(address: &str) -> io::Result<TcpStream> {
     let (host, _) = host_and_port(address)?;
     let is_local = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());

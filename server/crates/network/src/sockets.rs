@@ -12,11 +12,10 @@ use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
 use crate::stream::BoxedStream;
 use crate::tls::Remote;
-use crate::{Callers, ListenUrl};
+use crate::{ListenUrl, ListenerKind};
 
 /// Delay after a failed accept, to avoid spinning when out of file descriptors.
 pub const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(10);
-/// The listen backlog.
 const BACKLOG: i32 = 4096;
 /// TCP keepalive interval for clients, as in etcd.
 const TCP_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
@@ -86,7 +85,7 @@ impl BoundSocket {
     /// Binds and starts listening.
     ///
     /// # Errors
-    /// The OS error, such as `AddrInUse`, with the address in its message.
+    /// The OS error, such as `AddrInUse`, with the address in its message. Free the address or choose another.
     pub fn bind(address: &Address, reuse_port: bool) -> io::Result<Self> {
         match address {
             Address::Tcp(requested) => {
@@ -119,11 +118,11 @@ impl BoundSocket {
     /// of timing out.
     ///
     /// # Errors
-    /// An I/O error if the socket cannot be duplicated or registered.
+    /// An I/O error if the socket cannot be duplicated or registered. Treat it as fatal.
     pub async fn refuse_connections(&self) -> io::Result<Infallible> {
         let socket =
             Self { address: self.address.clone(), socket: self.socket.try_clone()?, file: None };
-        let socket = socket.register(Callers::Members)?;
+        let socket = socket.register(ListenerKind::Peers)?;
         loop {
             if socket.accept().await.is_err() {
                 tokio::time::sleep(ACCEPT_RETRY_INTERVAL).await;
@@ -134,13 +133,13 @@ impl BoundSocket {
     /// Registers the socket with the current runtime.
     ///
     /// # Errors
-    /// An I/O error if the runtime cannot register it.
-    pub fn register(self, callers: Callers) -> io::Result<Socket> {
+    /// An I/O error if the runtime cannot register it. Treat it as fatal.
+    pub fn register(self, kind: ListenerKind) -> io::Result<Socket> {
         let listener = match self.address {
             Address::Tcp(_) => Listener::Tcp(TcpListener::from_std(self.socket.into())?),
             Address::Unix(_) => Listener::Unix(UnixListener::from_std(self.socket.into())?),
         };
-        Ok(Socket { listener, callers, _file: self.file })
+        Ok(Socket { listener, kind, _file: self.file })
     }
 }
 
@@ -200,7 +199,7 @@ fn bind_unix(path: &Path) -> io::Result<socket2::Socket> {
 /// A listening socket that is registered with a runtime.
 pub struct Socket {
     listener: Listener,
-    callers: Callers,
+    kind: ListenerKind,
     _file: Option<SocketFile>,
 }
 
@@ -244,8 +243,8 @@ impl Socket {
     /// Waits until there are enough file descriptors for another connection. Cancel safe.
     pub async fn wait_for_capacity(&self) {
         match &self.listener {
-            Listener::Tcp(listener) => self.callers.wait_for_capacity(listener).await,
-            Listener::Unix(listener) => self.callers.wait_for_capacity(listener).await,
+            Listener::Tcp(listener) => self.kind.wait_for_capacity(listener).await,
+            Listener::Unix(listener) => self.kind.wait_for_capacity(listener).await,
         }
     }
 }
@@ -283,7 +282,7 @@ impl DetachedSocket {
     /// Registers the connection with the current runtime.
     ///
     /// # Errors
-    /// An I/O error if the runtime cannot register it.
+    /// An I/O error if the runtime cannot register it. Only this connection is lost.
     pub fn attach(self) -> io::Result<StreamSocket> {
         match self {
             Self::Tcp(stream, address) => {

@@ -81,8 +81,7 @@ impl ListenUrl {
     /// Parses one URL by etcd's rules.
     ///
     /// # Errors
-    ///
-    /// etcd's message, for example `URL address does not have the form "host:port": http://a`.
+    /// A [`UrlError`] with etcd's message. Fix the URL.
     pub fn parse(text: &str) -> Result<Self, UrlError> {
         let text = text.trim();
         let Some((scheme, rest)) = split_scheme(text)? else {
@@ -125,8 +124,7 @@ impl ListenUrl {
     /// Parses a comma-separated list and sorts it lexicographically, as etcd does.
     ///
     /// # Errors
-    ///
-    /// etcd's message for the first invalid URL.
+    /// The [`UrlError`] of the first invalid URL. Fix the list.
     pub fn parse_list(text: &str) -> Result<Vec<Self>, UrlError> {
         let mut urls = text.split(',').map(Self::parse).collect::<Result<Vec<Self>, UrlError>>()?;
         urls.sort_by_cached_key(ToString::to_string);

@@ -58,7 +58,7 @@ impl<'a> Location<'a> {
     /// Parses `s3://bucket/prefix`, `gs://bucket/prefix`, `az://container/prefix` or a directory path.
     ///
     /// # Errors
-    /// If the URL has any other scheme.
+    /// If the URL has any other scheme. Report it as a usage error.
     pub fn parse(text: &'a str) -> anyhow::Result<Self> {
         let (scheme, path) = text.split_once("://").unwrap_or(("file", text));
         let service = match scheme {
@@ -78,11 +78,11 @@ impl<'a> Location<'a> {
     /// Opens the store without sending a request.
     ///
     /// # Errors
-    /// If the directory does not exist or the settings are invalid.
+    /// If the directory does not exist or the settings are invalid. Fix the configuration.
     pub fn open(&self) -> anyhow::Result<Arc<dyn ObjectStore>> {
         // Only fails if a crypto provider is already installed.
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let is_plain = |url: Option<String>| match url {
+        let is_http = |url: Option<String>| match url {
             Some(url) if !url.starts_with("http://") && !url.starts_with("https://") => {
                 bail!("the endpoint of the store, {url}, must begin with https:// or http://")
             }
@@ -100,8 +100,8 @@ impl<'a> Location<'a> {
                 {
                     builder = builder.with_config(key, value);
                 }
-                let is_plain = is_plain(builder.get_config_value(&Endpoint))?;
-                Arc::new(builder.with_allow_http(is_plain).build()?)
+                let is_http = is_http(builder.get_config_value(&Endpoint))?;
+                Arc::new(builder.with_allow_http(is_http).build()?)
             }
             Service::Gcs => {
                 let mut builder = GoogleCloudStorageBuilder::from_env();
@@ -120,10 +120,8 @@ impl<'a> Location<'a> {
                 {
                     builder = builder.with_config(key, value);
                 }
-                let is_plain = is_plain(builder.get_config_value(&Endpoint))?;
-                Arc::new(
-                    builder.with_allow_http(is_plain).with_container_name(self.bucket).build()?,
-                )
+                let is_http = is_http(builder.get_config_value(&Endpoint))?;
+                Arc::new(builder.with_allow_http(is_http).with_container_name(self.bucket).build()?)
             }
             Service::Directory => {
                 std::fs::metadata(self.bucket)

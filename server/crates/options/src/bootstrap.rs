@@ -36,8 +36,7 @@ impl InitialCluster {
     /// Parses `name=URL,name=URL`. A name may appear several times.
     ///
     /// # Errors
-    ///
-    /// If a URL is invalid.
+    /// The [`UrlError`] of the first invalid URL. Fix the option.
     pub fn parse(text: &str) -> Result<Self, UrlError> {
         let mut members: BTreeMap<String, Vec<ListenUrl>> = BTreeMap::new();
         for part in text.split(',').filter(|part| !part.is_empty()) {
@@ -76,9 +75,7 @@ impl Config {
     /// Host names are only resolved if these URLs differ textually from `--initial-advertise-peer-urls`.
     ///
     /// # Errors
-    ///
-    /// [`ConfigError::Invalid`] with etcd's text if a URL is invalid or repeated, or this member is missing or
-    /// different.
+    /// [`ConfigError::Invalid`] if a URL is invalid or repeated, or this member is missing or has other URLs. Fatal.
     pub fn initial_cluster(&self) -> Result<InitialCluster, ConfigError> {
         self.check_cluster(&self.initial_cluster_text)
     }
@@ -86,9 +83,7 @@ impl Config {
     /// Like [`Config::initial_cluster`], for a discovered member list.
     ///
     /// # Errors
-    ///
-    /// [`ConfigError::Invalid`] with etcd's text if a URL is invalid or repeated, or this member is missing or
-    /// different.
+    /// [`ConfigError::Invalid`] if a URL is invalid or repeated, or this member is missing or has other URLs. Fatal.
     pub fn check_cluster(&self, text: &str) -> Result<InitialCluster, ConfigError> {
         let cluster = InitialCluster::parse(text).map_err(|error| {
             ConfigError::invalid(format!("error setting up initial cluster: {error}"))
@@ -148,8 +143,7 @@ impl Config {
 /// Compares two sorted URL lists textually, then by resolved address.
 ///
 /// # Errors
-///
-/// A description of the first difference, or of a failed lookup.
+/// An [`AddressMismatch`] for the first difference. [`AddressMismatch::Unresolved`] may be temporary.
 pub fn same_addresses(left: &[ListenUrl], right: &[ListenUrl]) -> Result<(), AddressMismatch> {
     let quoted = |urls: &[ListenUrl]| {
         format!(

@@ -116,8 +116,7 @@ impl FeatureGates {
     /// Parses `Name=true,Other=false`. An empty string sets nothing.
     ///
     /// # Errors
-    ///
-    /// With etcd's text, if a gate is unknown or its value is not a boolean.
+    /// A [`GateError`] if a gate is unknown or its value is not a boolean. Fix the option.
     pub fn parse(text: &str) -> Result<Self, GateError> {
         let mut gates = Self::default();
         for part in text.split(',').filter(|part| !part.is_empty()) {

@@ -91,7 +91,7 @@ fn is_section(path: &str) -> bool {
 
 /// Keys that etcd no longer knows and skips in old files. Their flags are still recognized, to explain why they are
 /// rejected.
-const KEYS_UNTIL_VERSION_2: &[&str] = &["discovery", "discovery-proxy"];
+const V2_ONLY_KEYS: &[&str] = &["discovery", "discovery-proxy"];
 
 fn apply(
     settings: &mut Settings,
@@ -129,7 +129,7 @@ fn apply(
 /// unknown outside it.
 fn target(path: &str) -> Option<Target> {
     let path = path.to_ascii_lowercase();
-    if KEYS_UNTIL_VERSION_2.contains(&path.as_str()) {
+    if V2_ONLY_KEYS.contains(&path.as_str()) {
         return None;
     }
     if let Some(option) = OPTIONS.iter().find(|option| option.file_path() == path) {
@@ -183,7 +183,7 @@ fn value(option: &OptionSpec, json: &Json) -> Result<Option<Value>, String> {
                     format!("unexpected error setting up {}: {error}", option.name)
                 })?)
             }
-            Kind::UrlsOrStar => {
+            Kind::UrlsOrWildcard => {
                 let text = text_of(json).ok_or_else(type_error)?;
                 if text.is_empty() {
                     return Ok(None);
@@ -242,7 +242,7 @@ fn list(json: &Json) -> Option<Vec<String>> {
 }
 
 /// Keys that etcd reads into a separate struct, whose name appears in its errors.
-const KEYS_OF_CONFIG_JSON: &[&str] = &[
+const CONFIG_JSON_KEYS: &[&str] = &[
     "listen-peer-urls",
     "listen-client-urls",
     "listen-client-http-urls",
@@ -263,7 +263,7 @@ fn mismatch(path: &str, kind: Kind, json: &Json) -> String {
             "securityConfig.configJSON"
         }
         Some(("discovery-config", _)) => "ConfigSpec.Config",
-        _ if KEYS_OF_CONFIG_JSON.contains(&path) => "configYAML.configJSON",
+        _ if CONFIG_JSON_KEYS.contains(&path) => "configYAML.configJSON",
         _ => "configYAML.Config",
     };
     // Go only quotes the number if a number was expected.
@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn sections_reach_their_options() {
+    fn nested_keys_set_their_options() {
         let (settings, notices) = read(
             "client-transport-security:\n  cert-file: a.crt\n  allowed-hostname: [x]\n  allowed-cn: [root]\npeer-transport-security:\n  auto-tls: true\nsocket-options:\n  reuse-port: true\n",
         )

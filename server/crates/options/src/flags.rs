@@ -50,7 +50,7 @@ pub fn parse(arguments: &[String]) -> Result<CommandLine, FlagError> {
                 FlagError::Bad(format!("flag provided but not defined: -{name}{hint}"))
             }
         })?;
-        if !flag.is_bare() && value.is_none() {
+        if !flag.is_switch() && value.is_none() {
             value = Some(
                 rest.next()
                     .cloned()
@@ -93,9 +93,9 @@ impl Flag {
         }
     }
 
-    fn is_bare(&self) -> bool {
+    fn is_switch(&self) -> bool {
         match self {
-            Self::Setting(target) => target.kind().is_bare(),
+            Self::Setting(target) => target.kind().is_switch(),
             Self::ConfigFile => false,
             Self::Version => true,
         }
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn older_spellings_are_accepted() {
+    fn deprecated_names_are_accepted() {
         let line = read(&[
             "--experimental-watch-progress-notify-interval=5s",
             "--experimental-initial-corrupt-check",

@@ -32,7 +32,7 @@ pub fn help_text() -> String {
     let mut text = String::new();
     for group in Group::ALL {
         write_line(&mut text, format_args!("\n{}:", group.title()));
-        for option in of_group(*group) {
+        for option in options_in(*group) {
             let default = shown_default(option);
             write_line(&mut text, format_args!("  --{} '{default}'", option.name));
             write_line(&mut text, format_args!("    {}", description(option)));
@@ -82,7 +82,7 @@ other than the default prevents startup, because silently running without the fe
         write_line(&mut page, format_args!("\n## {}\n", group.title()));
         write_line(&mut page, format_args!("| Option | Type | Default | Effect | Description |"));
         write_line(&mut page, format_args!("|---|---|---|---|---|"));
-        for option in of_group(*group) {
+        for option in options_in(*group) {
             write_line(&mut page, format_args!("{}", table_row(option)));
         }
     }
@@ -96,7 +96,7 @@ other than the default prevents startup, because silently running without the fe
     page
 }
 
-fn of_group(group: Group) -> impl Iterator<Item = &'static OptionSpec> {
+fn options_in(group: Group) -> impl Iterator<Item = &'static OptionSpec> {
     OPTIONS.iter().filter(move |option| option.group == group && !is_legacy(option))
 }
 

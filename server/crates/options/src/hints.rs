@@ -23,7 +23,7 @@ pub fn for_invalid_value(kind: Kind) -> String {
             "an integer without a unit, such as 8589934592 for 8 GiB".to_owned()
         }
         Kind::Duration => "a duration with a unit, such as 500ms, 10s or 1h".to_owned(),
-        Kind::Urls | Kind::UrlsOrStar => {
+        Kind::Urls | Kind::UrlsOrWildcard => {
             "URLs with a scheme, a host and a port, such as http://127.0.0.1:2379".to_owned()
         }
         Kind::Boolean | Kind::Choice(_) => kind.describe(),

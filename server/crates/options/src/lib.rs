@@ -162,7 +162,7 @@ impl ConfigError {
 /// Reads a password from a file, stripping the trailing newline.
 ///
 /// # Errors
-/// If the file is unreadable or empty.
+/// [`ConfigError::Invalid`] if the file is unreadable or empty. Fix the file.
 pub fn read_password(path: &Path) -> Result<String, ConfigError> {
     let invalid = |reason: &str| ConfigError::invalid(format!("{}: {reason}", path.display()));
     let text = std::fs::read_to_string(path).map_err(|error| invalid(&error.to_string()))?;
@@ -177,9 +177,7 @@ impl Config {
     /// configuration file if one is given.
     ///
     /// # Errors
-    ///
-    /// If the options are invalid. Print the error with [`ConfigError::report`] and exit with
-    /// [`ConfigError::exit_code`].
+    /// A [`ConfigError`]. Print it with [`ConfigError::report`] and exit with [`ConfigError::exit_code`].
     pub fn from_process(
         arguments: impl IntoIterator<Item = OsString>,
         environment: impl IntoIterator<Item = (OsString, OsString)>,

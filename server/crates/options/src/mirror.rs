@@ -22,7 +22,7 @@ impl MirrorSettings {
     pub(super) fn new(options: &Options) -> Option<Self> {
         (!options.mirror_endpoints.is_empty()).then(|| Self {
             endpoints: options.mirror_endpoints.clone(),
-            tls: tls::of_source(options),
+            tls: tls::mirror_settings(options),
             user: (!options.mirror_user.is_empty()).then(|| {
                 let password_file = options.mirror_password_file.clone();
                 (options.mirror_user.clone(), password_file)

@@ -71,8 +71,8 @@ impl Config {
         log: LogOptions,
     ) -> Self {
         Self {
-            client_tls: tls::of_clients(&options),
-            peer_tls: tls::of_peers(&options),
+            client_tls: tls::client_settings(&options),
+            peer_tls: tls::peer_settings(&options),
             mirror: MirrorSettings::new(&options),
             discovery: DiscoverySettings::new(&options),
             auto_compaction,

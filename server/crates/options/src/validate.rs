@@ -329,14 +329,14 @@ fn check_features(
     notices: &mut Vec<Notice>,
 ) -> Result<(), ConfigError> {
     if options.enable_distributed_tracing {
-        let problem = match options.distributed_tracing_sampling_rate {
+        let reason = match options.distributed_tracing_sampling_rate {
             ..0 => Some("tracing sampling rate must be positive"),
             0..=1_000_000 => None,
             _ => Some("tracing sampling rate must be less than 1000000"),
         };
-        if let Some(problem) = problem {
+        if let Some(reason) = reason {
             return Err(ConfigError::invalid(format!(
-                "distributed tracing configurition is not valid: ({problem})"
+                "distributed tracing configurition is not valid: ({reason})"
             )));
         }
     }

@@ -49,7 +49,7 @@ pub enum Kind {
     /// A comma-separated list of URLs. Empty keeps the default.
     Urls,
     /// A comma-separated list of URLs, or `*`. Empty keeps the default.
-    UrlsOrStar,
+    UrlsOrWildcard,
     /// A comma-separated set.
     Set,
     /// A comma-separated list.
@@ -65,7 +65,7 @@ pub enum Kind {
 impl Kind {
     /// Whether the flag may be given without a value.
     #[must_use]
-    pub const fn is_bare(self) -> bool {
+    pub const fn is_switch(self) -> bool {
         matches!(self, Self::Boolean | Self::Legacy)
     }
 
@@ -79,7 +79,7 @@ impl Kind {
             Self::Signed => "integer".to_owned(),
             Self::Duration => "duration".to_owned(),
             Self::Urls => "URLs".to_owned(),
-            Self::UrlsOrStar => "URLs or `*`".to_owned(),
+            Self::UrlsOrWildcard => "URLs or `*`".to_owned(),
             Self::Set | Self::List => "comma-separated list".to_owned(),
             Self::Choice(words) => {
                 words.iter().map(|word| format!("`{word}`")).collect::<Vec<_>>().join(" or ")
@@ -106,8 +106,7 @@ impl Kind {
     /// Parses a value from the command line or the environment.
     ///
     /// # Errors
-    ///
-    /// The text that Go's flag package appends to `invalid value "…" for flag -name: `.
+    /// A [`ValueError`]. Append it to `invalid value "…" for flag -name: `, as Go's flag package does.
     pub fn parse(self, text: &str) -> Result<Value, ValueError> {
         Ok(match self {
             Self::Boolean => Value::Boolean(parse_boolean(text)?),
@@ -122,8 +121,8 @@ impl Kind {
             Self::Signed => Value::Signed(parse_signed(text)?),
             Self::Duration => Value::Duration(parse_duration(text)?),
             Self::Urls => Value::Urls(ListenUrl::parse_list(text)?),
-            Self::UrlsOrStar if text == "*" => Value::List(vec![text.to_owned()]),
-            Self::UrlsOrStar => {
+            Self::UrlsOrWildcard if text == "*" => Value::List(vec![text.to_owned()]),
+            Self::UrlsOrWildcard => {
                 Value::List(ListenUrl::parse_list(text)?.iter().map(ToString::to_string).collect())
             }
             Self::Set => {

@@ -97,6 +97,6 @@ fn cpu_time() -> Result<Duration, Box<dyn std::error::Error>> {
         .take(2)
         .map(|field| field.parse::<u64>().unwrap_or(0))
         .sum();
-    // The kernel reports in hundredths of a second, whatever its own clock.
+    // USER_HZ is 100, regardless of CONFIG_HZ.
     Ok(Duration::from_millis(ticks * 10))
 }

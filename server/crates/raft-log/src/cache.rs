@@ -92,7 +92,7 @@ impl EntryCache {
     }
 
     /// Marks all appends up to `ticket` as written, and evicts old entries.
-    pub fn written(&mut self, ticket: u64) {
+    pub fn mark_written(&mut self, ticket: u64) {
         while self.unwritten.front().is_some_and(|run| run.ticket <= ticket) {
             self.unwritten.pop_front();
         }
@@ -151,11 +151,11 @@ mod tests {
         let mut cache = EntryCache::new(0);
         cache.append(1, &entries(1, 10));
         cache.append(2, &entries(11, 10));
-        cache.written(0);
+        cache.mark_written(0);
         assert_eq!(cache.first(), Some(1));
-        cache.written(1);
+        cache.mark_written(1);
         assert_eq!(cache.first(), Some(11));
-        cache.written(2);
+        cache.mark_written(2);
         assert_eq!(cache.first(), None);
         assert_eq!(cache.bytes, 0);
     }
@@ -166,9 +166,9 @@ mod tests {
         cache.append(1, &entries(1, 10));
         cache.truncate(6);
         cache.append(2, &entries(6, 3));
-        cache.written(1);
+        cache.mark_written(1);
         assert_eq!(cache.first(), Some(6));
-        cache.written(2);
+        cache.mark_written(2);
         assert_eq!(cache.first(), None);
     }
 

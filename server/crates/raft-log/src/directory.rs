@@ -17,7 +17,6 @@ const ZERO_CHUNK_BYTES: usize = 1024 * 1024;
 /// Background zeroing syncs after this many chunks, so that a log sync waits for a few megabytes at most.
 const ZERO_CHUNKS_PER_SYNC: usize = 4;
 
-/// The directory of a log.
 #[derive(Clone)]
 pub(crate) struct LogDirectory {
     pub disk: Arc<dyn Disk>,
@@ -93,10 +92,7 @@ impl LogDirectory {
         let mut head = Vec::with_capacity(HEAD_BYTES);
         head.extend_from_slice(&header.encode());
         head.extend_from_slice(records);
-        assert!(
-            head.len() <= HEAD_BYTES,
-            "the state at the head of a segment is limited by the limits of its parts"
-        );
+        assert!(head.len() <= HEAD_BYTES, "the segment header and state records exceed HEAD_BYTES");
         head.resize(HEAD_BYTES, 0);
         let path = self.segment_path(header.sequence);
         file.write_at(&head, 0).map_err(LogError::io("write the header of", &spare))?;
@@ -123,7 +119,6 @@ impl LogDirectory {
         }
     }
 
-    /// Syncs the directory.
     pub fn sync(&self) -> Result<(), LogError> {
         self.disk.sync_directory(&self.path).map_err(LogError::io("sync the directory", &self.path))
     }

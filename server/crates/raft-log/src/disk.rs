@@ -29,8 +29,7 @@ pub trait Disk: Send + Sync {
     /// process exits.
     ///
     /// # Errors
-    ///
-    /// `WouldBlock` when another process holds it.
+    /// `WouldBlock` if another process holds it. Do not use the directory.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>>;
 }
 

@@ -17,7 +17,7 @@ use crate::index::Point;
 use crate::record::{RecordKind, decode_position, entry_record_bytes, record_bytes};
 use crate::recovery::{active_segment, recover};
 use crate::repair::verify_segment;
-use crate::segment::{LOCK_NAME, Segment, VOTE_BYTES_MAX, Window};
+use crate::segment::{LOCK_NAME, RecordReader, Segment, VOTE_BYTES_MAX};
 use crate::shared::{Failure, Inner, Operation, Request, Shared};
 use crate::synced_end::SyncedEnd;
 use crate::types::{
@@ -93,7 +93,6 @@ impl RaftLog {
     /// Blocks while it replays the segments or zeroes the first one.
     ///
     /// # Errors
-    ///
     /// [`LogError::Corrupt`] if acknowledged data is damaged, which needs a repair. `Locked`, `WrongIdentity`,
     /// `Foreign`, `UnsupportedVersion`, `InvalidOptions` and `Io` need manual intervention.
     pub fn open(
@@ -125,7 +124,6 @@ impl RaftLog {
     /// returns.
     ///
     /// # Errors
-    ///
     /// A [`LogError`] such as `Corrupt`, which needs a repair, or `Io`. The member must not use the log.
     pub fn open_inline(
         disk: Arc<dyn Disk>,
@@ -140,7 +138,6 @@ impl RaftLog {
     /// Opens the log without threads, for simulations that model disk latency. Requests queue until [`RaftLog::step`].
     ///
     /// # Errors
-    ///
     /// A [`LogError`] such as `Corrupt`, which needs a repair, or `Io`. The member must not use the log.
     pub fn open_stepwise(
         disk: Arc<dyn Disk>,
@@ -238,7 +235,7 @@ impl RaftLog {
     pub fn append(&self, entries: Vec<LogEntry>, done: Completion) {
         self.submit(Urgency::Now, Some(done), |inner, ticket| {
             let Some(last) = entries.last() else {
-                return Ok((Request::Nothing, 0));
+                return Ok((Request::Barrier, 0));
             };
             check_append(&inner.state, &entries)?;
             inner.state.last = Some(last.position());
@@ -280,7 +277,7 @@ impl RaftLog {
         self.submit(Urgency::Now, Some(done), |inner, _| {
             let next = next_index(last_kept);
             if next >= next_index(inner.state.last) {
-                return Ok((Request::Nothing, 0));
+                return Ok((Request::Barrier, 0));
             }
             let first_removed = next.unwrap_or(0);
             if first_removed < inner.state.first_live() {
@@ -304,7 +301,7 @@ impl RaftLog {
         self.submit(Urgency::Now, Some(done), |inner, _| {
             let first = up_to.index + 1;
             if first <= inner.state.first_live() {
-                return Ok((Request::Nothing, 0));
+                return Ok((Request::Barrier, 0));
             }
             inner.state.purged = Some(up_to);
             inner.cache.purge(first);
@@ -321,7 +318,6 @@ impl RaftLog {
     /// the disk for entries that are no longer cached.
     ///
     /// # Errors
-    ///
     /// [`LogError::Purged`] if `from` was purged, or [`LogError::Missing`] if it is beyond the end. Any other error is
     /// fatal.
     pub fn read(&self, from: u64, to: u64, max_bytes: usize) -> Result<Vec<LogEntry>, LogError> {
@@ -625,11 +621,11 @@ fn read_interval(
     budget: &mut ReadBudget,
     entries: &mut Vec<LogEntry>,
 ) -> Result<(), LogError> {
-    let mut window = Window::new(segment, READ_CHUNK_BYTES);
+    let mut reader = RecordReader::new(segment, READ_CHUNK_BYTES);
     let mut offset = point.offset;
     let mut expected = point.index;
     while expected < end {
-        let record = window.record(offset).map_err(LogError::io("read", &segment.path))?;
+        let record = reader.record(offset).map_err(LogError::io("read", &segment.path))?;
         let Some((header, payload)) = record else {
             let reason = format!("no valid record where entry {expected} was written");
             return Err(LogError::corrupt(&segment.path, offset, reason));

@@ -6,7 +6,7 @@
 //!         8  kind         u8    see [`RecordKind`]
 //!         9  zero         3 bytes
 //!        12  group_start  u32   offset in the segment of the first record of the same group
-//!        16  group        u64   number of the group; grows by one with each sync
+//!        16  group        u64   group number, incremented by each sync
 //!        24  payload, then zeros up to a multiple of 8
 //! ```
 //!
@@ -120,7 +120,7 @@ impl Frame {
         buffer.reserve(size);
         let mut header = [0; RECORD_HEADER_BYTES];
         let payload_length =
-            u32::try_from(payload_bytes).expect("the size of a payload is checked when it arrives");
+            u32::try_from(payload_bytes).expect("the payload size is checked on submission");
         header[4..8].copy_from_slice(&payload_length.to_le_bytes());
         header[8] = kind as u8;
         header[12..16].copy_from_slice(&self.group_start.to_le_bytes());

@@ -18,8 +18,8 @@ use crate::index::{Point, PointSpacing, SparseIndex};
 use crate::record::{RECORD_HEADER_BYTES, RecordHeader, RecordKind, decode_position};
 use crate::repair::QUARANTINE_PREFIX;
 use crate::segment::{
-    HEADER_BYTES, LOCK_NAME, SPARE_NAME, Segment, SegmentHeader, UNFINISHED_SPARE_NAME, Window,
-    sequence_of,
+    HEADER_BYTES, LOCK_NAME, RecordReader, SPARE_NAME, Segment, SegmentHeader,
+    UNFINISHED_SPARE_NAME, sequence_of,
 };
 use crate::synced_end::SYNCED_END_NAME;
 use crate::types::{LogPosition, LogState, may_follow, next_index};
@@ -30,7 +30,6 @@ const RECOVERY_CHUNK_BYTES: usize = 1024 * 1024;
 /// Maximum size of the first segment.
 const FIRST_SEGMENT_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
-/// The result of recovery.
 pub(crate) struct Recovered {
     pub state: LogState,
     pub index: SparseIndex,
@@ -60,8 +59,8 @@ pub(crate) fn recover(directory: &LogDirectory, segment_bytes: u64) -> Result<Re
     }
     // A crash may have resurrected some purged segments, so use only the contiguous suffix. `Replay::finish` checks
     // that it holds the whole log.
-    let gaps = |pair: &[u64]| pair[0] + 1 != pair[1];
-    let suffix_start = sequences.windows(2).rposition(gaps).map_or(0, |at| at + 1);
+    let is_gap = |pair: &[u64]| pair[0] + 1 != pair[1];
+    let suffix_start = sequences.windows(2).rposition(is_gap).map_or(0, |at| at + 1);
     let leftovers: Vec<u64> = sequences.drain(..suffix_start).collect();
     let mut recovered = read_segments(directory, &sequences)?;
     recovered.spare_ready = spare_ready;
@@ -195,10 +194,10 @@ impl Replay {
         self.group_start = HEADER_BYTES;
         self.offset = HEADER_BYTES;
         self.spacing.force();
-        let mut window = Window::new(segment, RECOVERY_CHUNK_BYTES);
+        let mut reader = RecordReader::new(segment, RECOVERY_CHUNK_BYTES);
         let end = successor.map_or(segment.bytes, |successor| successor.previous_end);
         while self.offset < end {
-            let record = window.record(self.offset).map_err(LogError::io("read", &segment.path))?;
+            let record = reader.record(self.offset).map_err(LogError::io("read", &segment.path))?;
             let Some((header, payload)) = record else {
                 break;
             };
@@ -220,7 +219,7 @@ impl Replay {
                 ),
             )),
             Some(_) => Ok(()),
-            None => self.check_tail(segment, &mut window),
+            None => self.check_tail(segment, &mut reader),
         }
     }
 
@@ -237,13 +236,17 @@ impl Replay {
     ///
     /// The remains of a torn write stay in the file. The next group gets a higher number, and group numbers only
     /// increase, so they are never mistaken for later writes.
-    fn check_tail(&mut self, segment: &Segment, window: &mut Window<'_>) -> Result<(), LogError> {
+    fn check_tail(
+        &mut self,
+        segment: &Segment,
+        reader: &mut RecordReader<'_>,
+    ) -> Result<(), LogError> {
         let damaged = self.offset;
         // Every group has a record, so the segment length bounds the group numbers. Others are stale data.
         let groups_max = segment.bytes / RECORD_HEADER_BYTES as u64 + 1;
         let groups = self.group..=self.group.saturating_add(groups_max);
         let mut torn_end = damaged;
-        while let Some((offset, header)) = window
+        while let Some((offset, header)) = reader
             .find(torn_end.max(damaged), &groups)
             .map_err(LogError::io("read", &segment.path))?
         {
@@ -309,11 +312,11 @@ impl Replay {
     }
 
     fn replay_entry(&mut self, segment: u64, position: LogPosition) -> Result<(), String> {
-        let follows = match self.next {
+        let is_contiguous = match self.next {
             Some(next) => position.index == next,
             None => may_follow(None, position.index),
         };
-        if !follows {
+        if !is_contiguous {
             return Err(format!(
                 "found entry {} where {:?} is expected",
                 position.index, self.next

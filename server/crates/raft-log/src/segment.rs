@@ -65,10 +65,8 @@ const _: () = assert!(
 pub(crate) const SPARE_NAME: &str = "spare";
 /// A spare that is being zeroed.
 pub(crate) const UNFINISHED_SPARE_NAME: &str = "spare.tmp";
-/// The lock file.
 pub(crate) const LOCK_NAME: &str = "lock";
 
-/// File name of a segment.
 pub(crate) fn segment_name(sequence: u64) -> String {
     format!("{sequence:016x}.log")
 }
@@ -97,7 +95,6 @@ impl Segment {
     }
 }
 
-/// Contents of a segment's header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SegmentHeader {
     pub identity: LogIdentity,
@@ -137,7 +134,7 @@ impl SegmentHeader {
         let is_intact = |bytes: &[u8; HEADER_BYTES as usize]| {
             crc32c::crc32c(&bytes[..CRC_OFFSET]) == u32_at(bytes, CRC_OFFSET)
         };
-        // A newer version may check its header differently. If the checksum fits our version, the number is damaged.
+        // A newer version may check its header differently. If the checksum matches with our version, that field is corrupt.
         let version = u32_at(bytes, 8);
         let mut with_our_version = *bytes;
         with_our_version[8..12].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
@@ -208,14 +205,14 @@ impl SegmentHeader {
 }
 
 /// A buffered record reader.
-pub(crate) struct Window<'a> {
+pub(crate) struct RecordReader<'a> {
     segment: &'a Segment,
     buffer: Vec<u8>,
     start: u64,
     chunk_bytes: usize,
 }
 
-impl<'a> Window<'a> {
+impl<'a> RecordReader<'a> {
     /// `chunk_bytes` is the minimum read size.
     pub fn new(segment: &'a Segment, chunk_bytes: usize) -> Self {
         Self { segment, buffer: Vec::new(), start: 0, chunk_bytes }
@@ -270,8 +267,7 @@ impl<'a> Window<'a> {
         while offset + RECORD_HEADER_BYTES as u64 <= self.segment.bytes {
             let rest = self.segment.bytes - offset;
             let length = rest.min(self.chunk_bytes.max(RECORD_HEADER_BYTES) as u64) as usize;
-            let chunk =
-                self.bytes(offset, length)?.expect("the length was cut to the rest of the segment");
+            let chunk = self.bytes(offset, length)?.expect("the length is clamped to the segment");
             let limit = length - RECORD_HEADER_BYTES;
             let candidate = (0..=limit).step_by(8).find(|position| {
                 RecordHeader::parse(&chunk[*position..]).is_some_and(|header| {

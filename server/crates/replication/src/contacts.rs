@@ -147,16 +147,16 @@ fn members_of(status: &ConsensusStatus) -> BTreeSet<u64> {
 
 impl Replication {
     /// Timeout for requesting a peer's status or version.
-    pub fn report_timeout(&self) -> Duration {
+    pub fn status_timeout(&self) -> Duration {
         2 * PING_TIMEOUT.max(self.election_timeout())
     }
 
     /// Fetches a peer's status.
     ///
     /// # Errors
-    /// [`RequestError::Unknown`] if the peer is unreachable, times out or returns an error.
+    /// [`RequestError::Unknown`] if the peer is unreachable, times out or returns an error. Safe to retry.
     pub async fn status_of(&self, member: u64) -> Result<StatusResponse, RequestError> {
-        let (call, timeout) = (PeerCall::Status as u32, self.report_timeout());
+        let (call, timeout) = (PeerCall::Status as u32, self.status_timeout());
         let response = self.consensus.call_peer(member, call, Bytes::new(), timeout);
         let unreachable = |error: &dyn std::fmt::Display| RequestError::Unknown(error.to_string());
         let response = response.await.map_err(|error| unreachable(&error))?;

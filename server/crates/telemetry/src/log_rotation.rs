@@ -71,7 +71,7 @@ impl RotationOptions {
     /// Parses the option.
     ///
     /// # Errors
-    /// With etcd's text, if the JSON is malformed or a value has the wrong type.
+    /// [`RotationError::Malformed`] for bad JSON, or [`RotationError::Invalid`] for a wrong type. Fix the option.
     pub fn parse(text: &str) -> Result<Self, RotationError> {
         serde_json::from_str(text).map_err(|error| match error.classify() {
             serde_json::error::Category::Data => RotationError::Invalid(error),
@@ -107,7 +107,11 @@ impl RotatingFile {
         }
         let rotating = Self {
             current: Mutex::new(Current::open(path)?),
-            files: Arc::new(LogFiles { path: path.to_owned(), options, cleaning: Mutex::new(()) }),
+            files: Arc::new(LogFiles {
+                path: path.to_owned(),
+                options,
+                cleanup_lock: Mutex::new(()),
+            }),
         };
         rotating.files.start_clean_up();
         Ok(rotating)
@@ -134,8 +138,7 @@ impl RotatingFile {
 struct LogFiles {
     path: PathBuf,
     options: RotationOptions,
-    /// Held by the thread that cleans up.
-    cleaning: Mutex<()>,
+    cleanup_lock: Mutex<()>,
 }
 
 impl LogFiles {
@@ -195,7 +198,7 @@ impl LogFiles {
     /// Removes and compresses backups. Failures are retried at the next rotation: a full log directory must not stop a
     /// member.
     fn clean_up(&self) {
-        let _cleaning = self.cleaning.lock();
+        let _guard = self.cleanup_lock.lock();
         let days = u32::try_from(self.options.max_age_days).unwrap_or(u32::MAX);
         let cutoff = SystemTime::now().checked_sub(DAY.saturating_mul(days));
         for (position, path) in self.backups().into_iter().enumerate() {
@@ -261,8 +264,8 @@ mod tests {
         let current = fs::metadata(&path).expect("it is there").len();
         assert_eq!(current, line.len() as u64);
         drop(file);
-        let again = RotatingFile::open(&path, RotationOptions::default()).expect("as before");
-        assert_eq!(again.current.lock().bytes, current, "it appends to the file");
+        let reopened = RotatingFile::open(&path, RotationOptions::default()).expect("as before");
+        assert_eq!(reopened.current.lock().bytes, current, "it appends to the file");
     }
 
     #[test]

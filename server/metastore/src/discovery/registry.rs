@@ -34,7 +34,7 @@ const INVALID_URL: &str = "discovery: invalid peer URL";
 /// As in etcd, an unresponsive registry is retried forever.
 ///
 /// # Errors
-/// [`DiscoveryError::Join`] if the token is unknown or the cluster is already full.
+/// [`DiscoveryError::Join`] if the token is unknown or the cluster is already full. Treat it as fatal.
 pub async fn join(
     settings: &DiscoverySettings,
     member_id: u64,
@@ -55,7 +55,7 @@ struct Registry<'a> {
     member_id: u64,
 }
 
-/// A member's entry.
+/// A member's registration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Entry {
     key: String,

@@ -157,8 +157,8 @@ pub fn header(name: &str, value: &str) -> Vec<u8> {
 /// Opens a connection and sends the HTTP/2 preface.
 fn connect_http2(member: &Member) -> TcpStream {
     let mut stream = connect(member);
-    let hello = [PREFACE, &frame(4, 0, 0, &[])].concat();
-    stream.write_all(&hello).unwrap();
+    let preface = [PREFACE, &frame(4, 0, 0, &[])].concat();
+    stream.write_all(&preface).unwrap();
     stream
 }
 
@@ -259,13 +259,13 @@ async fn ten_thousand_idle_connections_are_cheap() {
         let client = member.client();
         client.put("a", "1").await.unwrap();
         let before = super::resident_bytes(&member);
-        let hello = [PREFACE, &frame(4, 0, 0, &[])].concat();
+        let preface = [PREFACE, &frame(4, 0, 0, &[])].concat();
         let mut idle = Vec::new();
         for number in 0..count {
             let mut stream = connect(&member);
             // One in ten sends nothing at all.
             if number % 10 != 0 {
-                stream.write_all(&hello).unwrap();
+                stream.write_all(&preface).unwrap();
             }
             idle.push(stream);
         }

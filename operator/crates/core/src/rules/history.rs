@@ -6,7 +6,7 @@ use std::time::Duration;
 use metastore_operator_api::{JobPhase, UndoStatus, UndoTask};
 
 use crate::action::{Action, TaskStep};
-use crate::classify::Class;
+use crate::classify::ClusterHealth;
 use crate::history::{is_current, is_test_restore_due};
 use crate::job::{JobReport, JobState};
 use crate::observation::TaskObservation;
@@ -31,11 +31,11 @@ fn undo_step(
     let fail =
         |result| Some((TaskStep::Finish { phase: JobPhase::Failed, result }, "it has failed"));
     let is_pending = task.status.phase == JobPhase::Pending;
-    let note = |result: Option<String>| {
+    let report_progress = |result: Option<String>| {
         let has_changed = is_pending || task.status.result != result;
-        has_changed.then_some((TaskStep::Note(result), "its Job exists"))
+        has_changed.then_some((TaskStep::ReportProgress(result), "its Job exists"))
     };
-    let is_late = task.created.is_some_and(|time| context.is_older(time, START_TIMEOUT));
+    let is_late = task.created.is_some_and(|time| context.has_elapsed(time, START_TIMEOUT));
     let is_expired = undo.expires_at.as_ref().is_some_and(|time| context.now >= time.0);
     match &task.job {
         JobState::Missing if is_pending && is_expired => {
@@ -45,17 +45,18 @@ fn undo_step(
             fail("it could not start within an hour, and has written nothing".into())
         }
         JobState::Missing if is_pending => {
-            let has_quorum = matches!(context.class, Class::Healthy | Class::Degraded);
-            let serves = has_quorum && context.observed.may_serve_clients(context.spec);
-            serves.then_some((TaskStep::StartUndo, "starting its Job"))
+            let has_quorum =
+                matches!(context.health, ClusterHealth::Healthy | ClusterHealth::Degraded);
+            let is_serving = has_quorum && context.observed.may_serve_clients(context.spec);
+            is_serving.then_some((TaskStep::StartUndo, "starting its Job"))
         }
         // A second Job could resurrect keys that clients have deleted since the first.
         JobState::Missing => fail(
             "its Job is gone, and may have written keys; a dry run with `at` shows what is left"
                 .into(),
         ),
-        JobState::Running => note(None),
-        JobState::Waiting(why) => note(Some(format!("waiting: {why}"))),
+        JobState::Running => report_progress(None),
+        JobState::Waiting(why) => report_progress(Some(format!("waiting: {why}"))),
         JobState::Failed(message) => fail(message.clone()),
         JobState::Succeeded(JobReport::Undo(report)) => {
             Some((finish_step(undo, report), "finished"))
@@ -88,6 +89,6 @@ fn finish_step(undo: &UndoTask, report: &UndoStatus) -> TaskStep {
 pub(crate) fn verify_history(context: &Context<'_>) -> Option<Step> {
     let is_due =
         context.observed.history.test_restore == JobState::Missing && is_test_restore_due(context);
-    (is_due && context.class == Class::Healthy && is_current(context))
+    (is_due && context.health == ClusterHealth::Healthy && is_current(context))
         .then(|| Step::act(Action::VerifyHistory, "test-restoring the history"))
 }

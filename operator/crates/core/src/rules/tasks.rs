@@ -6,11 +6,11 @@ use metastore_operator_api::conditions::{self, reasons};
 use metastore_operator_api::{ClusterStatus, JobPhase, MirrorPhase, TaskSpec};
 
 use crate::action::{Action, IdentityChange, TaskStep};
-use crate::classify::{Class, is_healthy, member_of};
+use crate::classify::{ClusterHealth, is_healthy, member_of};
 use crate::damage::damage;
 use crate::observation::{Login, TaskObservation};
 use crate::queries::{
-    failing_since, failure_reason, leader_last, listed_as, may_remove, next_leader,
+    failing_since, failure_reason, leader_last, list_entry_named, may_remove, next_leader,
 };
 use crate::step::{Context, Step};
 
@@ -19,7 +19,7 @@ const BROKEN_AFTER: Duration = Duration::from_secs(60);
 
 /// Enables or disables authentication to match the spec.
 pub(crate) fn reconcile_auth(context: &Context<'_>) -> Option<Step> {
-    if context.class != Class::Healthy || context.observed.is_mirroring() {
+    if context.health != ClusterHealth::Healthy || context.observed.is_mirroring() {
         return None;
     }
     match (context.spec.auth.enabled, context.observed.is_auth_enabled?) {
@@ -35,7 +35,7 @@ pub(crate) fn reconcile_auth(context: &Context<'_>) -> Option<Step> {
             Login::RootPasswordChanged => {
                 Some(Step::act(Action::SetRootPassword, "the root Secret has a new password"))
             }
-            Login::Unknown | Login::Operator | Login::Refused => None,
+            Login::Unknown | Login::Operator | Login::Rejected => None,
         },
         (false, true) => Some(
             Step::act(Action::DisableAuth, "disabling authentication")
@@ -53,11 +53,11 @@ pub(crate) fn replace_broken_member(context: &Context<'_>) -> Option<Step> {
     let mut tasks = observed.tasks.iter();
     let (task, name) =
         tasks.find_map(|task| Some((task, &task.spec.replace_member.as_ref()?.member)))?;
-    let has_begun = task.status.phase != JobPhase::Pending;
-    let Some(voter) = listed_as(observed, name) else {
+    let has_started = task.status.phase != JobPhase::Pending;
+    let Some(voter) = list_entry_named(observed, name) else {
         let members: Vec<_> = list.iter().map(|member| member.name.as_str()).collect();
         let result = format!("there is no member {name}; members are {}", members.join(", "));
-        return (!has_begun).then(|| finish(task, JobPhase::Failed, result));
+        return (!has_started).then(|| finish(task, JobPhase::Failed, result));
     };
     let is_broken = || {
         let member = member_of(observed, voter);
@@ -65,12 +65,12 @@ pub(crate) fn replace_broken_member(context: &Context<'_>) -> Option<Step> {
         // A user who distrusts the disk need not wait for its repair.
         member.is_some_and(|member| damage(observed, member).is_some())
             || failure_reason(context, voter).is_some()
-            || since.is_some_and(|since| context.is_older(since, BROKEN_AFTER))
+            || since.is_some_and(|since| context.has_elapsed(since, BROKEN_AFTER))
     };
     if is_healthy(observed, voter) || !is_broken() || !may_remove(context, voter) {
         return None;
     }
-    if !has_begun {
+    if !has_started {
         return Some(step(task, TaskStep::Begin, "starting"));
     }
     let why = format!("task {}: {name} is not serving", task.name);
@@ -108,7 +108,10 @@ pub(crate) fn run_task(context: &Context<'_>) -> Option<Step> {
         return Some(end_recovery(task));
     }
     // Handled by `restore_in_place` and `run_undo`.
-    if spec.restore_in_place.is_some() || spec.undo.is_some() || context.class != Class::Healthy {
+    if spec.restore_in_place.is_some()
+        || spec.undo.is_some()
+        || context.health != ClusterHealth::Healthy
+    {
         return None;
     }
     if task.status.phase == JobPhase::Pending {

@@ -43,8 +43,9 @@ impl Reconciler {
 
     #[track_caller]
     fn replaces_after(&mut self, seconds: u64, name: &str) {
-        let begins = Action::UpdateIdentity(IdentityChange::ReplacementStarted(name.into()));
-        assert_eq!(self.after(seconds).action, begins);
+        let start_replacement =
+            Action::UpdateIdentity(IdentityChange::ReplacementStarted(name.into()));
+        assert_eq!(self.after(seconds).action, start_replacement);
     }
 
     /// The member still responds, but its Pod is not ready.
@@ -74,7 +75,7 @@ fn repairing_member_is_reported_but_not_replaced_or_restarted() {
     reconciler.observed.desired_template_hash = "new".into();
     let decision = reconciler.waits_after(1);
     assert_eq!(decision.status.members[2].state, MemberState::Corrupt);
-    assert_eq!(state_of(&decision, "Degraded"), ("True".into(), "StorageCorrupt".into()));
+    assert_eq!(condition_of(&decision, "Degraded"), ("True".into(), "StorageCorrupt".into()));
     // The member restarts itself.
     reconciler.set_relayed_state(3, StorageState::Unknown);
     reconciler.waits_after(600);
@@ -82,7 +83,10 @@ fn repairing_member_is_reported_but_not_replaced_or_restarted() {
     let decision = reconciler.waits_after(600);
     assert_eq!(decision.status.members[2].state, MemberState::Repairing);
     assert_eq!(decision.status.members[2].message.as_deref(), Some(CATCHING_UP));
-    assert_eq!(state_of(&decision, "StorageHealthy"), ("False".into(), "StorageRepairing".into()));
+    assert_eq!(
+        condition_of(&decision, "StorageHealthy"),
+        ("False".into(), "StorageRepairing".into())
+    );
     // The repair has finished, but the Pod is not ready yet.
     reconciler.observed.desired_template_hash = HASH.into();
     reconciler.set_relayed_state(3, StorageState::Intact);
@@ -226,7 +230,7 @@ fn corrupt_member_can_be_the_survivor_only_if_no_intact_member_responds() {
 fn password_reset_waits_for_a_repair() {
     let mut reconciler = Reconciler::new(3);
     reconciler.spec.auth.enabled = true;
-    reconciler.observed.login = Login::Refused;
+    reconciler.observed.login = Login::Rejected;
     reconciler.repair(3);
     reconciler.waits_after(0);
     reconciler.observed.members[2] = member(3);

@@ -187,15 +187,15 @@ fn undo_runs_one_job_and_reports_its_result() {
         let report = UndoStatus { revision: 9, written: 2, not_written, ..UndoStatus::default() };
         JobState::Succeeded(JobReport::Undo(report))
     };
-    assert_eq!(step(JobPhase::Pending, JobState::Running), Some(TaskStep::Note(None)));
+    assert_eq!(step(JobPhase::Pending, JobState::Running), Some(TaskStep::ReportProgress(None)));
     assert_eq!(step(JobPhase::Running, JobState::Running), None);
-    let waits = step(JobPhase::Running, JobState::Waiting("a quota".into()));
-    assert_eq!(waits, Some(TaskStep::Note(Some("waiting: a quota".into()))));
+    let waiting = step(JobPhase::Running, JobState::Waiting("a quota".into()));
+    assert_eq!(waiting, Some(TaskStep::ReportProgress(Some("waiting: a quota".into()))));
     assert_contains(&end(JobState::Missing), &["Failed: its Job is gone"]);
     assert_eq!(end(JobState::Failed("compacted".into())), "Failed: compacted");
     assert_eq!(end(report(0)), "Succeeded: wrote 2 keys, as of revision 9");
     assert_contains(&end(report(1)), &["Failed", "could not write 1"]);
-    assert!(undo().spec.is_kept());
+    assert!(undo().spec.is_exempt_from_ttl());
 }
 
 #[test]

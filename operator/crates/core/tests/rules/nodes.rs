@@ -84,7 +84,7 @@ fn colocated_quorum_is_reported_and_rebalanced_if_possible() {
     for (zones, nodes, reason, moved) in cases {
         let (spec, mut observed) = placed(zones, nodes);
         let first = decide(&spec, &observed, ago(600));
-        assert_eq!(state_of(&first, "MembersSpread").1, reason, "{zones:?} {nodes:?}");
+        assert_eq!(condition_of(&first, "MembersSpread").1, reason, "{zones:?} {nodes:?}");
         observed.previous = first.status;
         assert!(is_wait(&decide(&spec, &observed, ago(1))));
         let found = match decide(&spec, &observed, now()).action {

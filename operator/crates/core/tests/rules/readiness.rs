@@ -106,11 +106,11 @@ fn an_operation_stalls_at_its_deadline_or_when_it_is_forbidden() {
 fn cluster_is_available_while_its_service_has_a_ready_endpoint() {
     let (spec, mut observed) = healthy(3);
     observed.stale_objects = vec!["Service/c".into()];
-    assert_eq!(state_of(&decide(&spec, &observed, now()), "Available").0, "True");
+    assert_eq!(condition_of(&decide(&spec, &observed, now()), "Available").0, "True");
     for member in &mut observed.members {
         member.pod.as_mut().unwrap().is_ready = false;
     }
-    assert_eq!(state_of(&decide(&spec, &observed, now()), "Available").0, "False");
+    assert_eq!(condition_of(&decide(&spec, &observed, now()), "Available").0, "False");
 }
 
 #[test]
@@ -124,7 +124,7 @@ fn a_restore_in_place_succeeds_only_after_the_last_restart_of_its_member() {
         min_revision: 0,
         is_clearing: false,
     });
-    let end = Action::UpdateIdentity(IdentityChange::RestoreEnded);
+    let end = Action::UpdateIdentity(IdentityChange::RestoreFinished);
     assert_eq!(decide(&spec, &observed, now()).action, end);
     observed.members[0].pod.as_mut().unwrap().template_hash = "restoring-hash".into();
     assert_ne!(decide(&spec, &observed, now()).action, end);
@@ -156,7 +156,7 @@ fn removing_bootstrap_restore_is_rejected_until_the_seed_has_its_data() {
     let identity = observed.identity.as_mut().unwrap();
     (identity.cluster_id, identity.restored) = (None, Some("n/c/7/b.db".into()));
     observed.members[0].phase = MemberPhase::Forming;
-    assert_eq!(state_of(&decide(&spec, &observed, now()), "Accepted").0, "True");
+    assert_eq!(condition_of(&decide(&spec, &observed, now()), "Accepted").0, "True");
     fail(&mut observed, 1);
     observed.list = None;
     observed.desired_template_hash = "new".into();
@@ -192,7 +192,7 @@ fn a_certificate_is_unhealthy_only_once_its_renewal_is_overdue() {
         observed.certificates.is_ready = true;
         observed.certificates.next_expiry = Some(now() + Duration::from_secs(hours_left * 3600));
         let (status, _) =
-            state_of(&decide(&spec, &observed, now()), conditions::CERTIFICATES_READY);
+            condition_of(&decide(&spec, &observed, now()), conditions::CERTIFICATES_READY);
         assert_eq!(status, expected, "{hours_left} h of {duration}");
     }
 }

@@ -11,7 +11,7 @@ mod exploration;
 mod model;
 
 use metastore_operator_api::{RetainPolicy, TlsMode};
-use metastore_operator_core::{Action, Class, classify};
+use metastore_operator_core::{Action, ClusterHealth, classify};
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom;
 use rand::{Rng, SeedableRng};
@@ -20,12 +20,12 @@ use crate::model::{ENDLESS_REPAIR_STEPS, LONG_REPAIR_STEPS, World};
 
 /// The number of steps during which faults are injected.
 const FAULT_STEPS: usize = 150;
-/// The number of histories per test run, at an effort of 1.
-const HISTORIES: u64 = 300;
+/// The number of random runs per test, at an effort of 1.
+const RUNS: u64 = 300;
 
-/// Runs `history` and prints the trace if it panics.
-fn traced(label: &str, world: &mut World, history: impl FnOnce(&mut World)) {
-    let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| history(world)));
+/// Runs `run` and prints the trace if it panics.
+fn traced(label: &str, world: &mut World, run: impl FnOnce(&mut World)) {
+    let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run(world)));
     if let Err(panic) = outcome {
         let from = world.trace.len().saturating_sub(60);
         eprintln!("{}\nlist: {:?}\n{label}", world.trace[from..].join("\n"), world.list);
@@ -97,13 +97,13 @@ fn inject_random_fault(world: &mut World, random: &mut StdRng) {
     }
 }
 
-fn for_each_seed(histories: u64, history: impl Fn(u64)) {
-    metastore_mutations::seeds(histories).with_regressions(&[57]).for_each(history);
+fn for_each_seed(runs: u64, run: impl Fn(u64)) {
+    metastore_mutations::seeds(runs).with_regressions(&[57]).for_each(run);
 }
 
 #[test]
 fn random_faults_preserve_the_quorum_and_converge() {
-    for_each_seed(HISTORIES, |seed| {
+    for_each_seed(RUNS, |seed| {
         let mut random = StdRng::seed_from_u64(seed);
         let mut world = World::new([1, 3, 5][(seed % 3) as usize]);
         if random.random_bool(0.5) {
@@ -120,7 +120,7 @@ fn random_faults_preserve_the_quorum_and_converge() {
 /// The model asserts that a repairing member is not restarted, and that no other member is removed meanwhile.
 #[test]
 fn repairs_are_left_alone_unless_they_never_finish() {
-    for_each_seed(HISTORIES / 2, |seed| {
+    for_each_seed(RUNS / 2, |seed| {
         let mut random = StdRng::seed_from_u64(seed);
         let mut world = World::new([3, 5][(seed % 2) as usize]);
         traced(&format!("SEED={seed}"), &mut world, |world| {
@@ -144,7 +144,7 @@ fn repairs_are_left_alone_unless_they_never_finish() {
 
 #[test]
 fn members_leave_cordoned_nodes_despite_faults() {
-    for_each_seed(HISTORIES / 4, |seed| {
+    for_each_seed(RUNS / 4, |seed| {
         let mut random = StdRng::seed_from_u64(seed);
         let mut world = World::new([1, 3, 5][(seed % 3) as usize]);
         traced(&format!("SEED={seed}"), &mut world, |world| {
@@ -161,7 +161,7 @@ fn members_leave_cordoned_nodes_despite_faults() {
 /// After random faults, a quorum of members lose their volumes, and the user picks a survivor.
 #[test]
 fn lost_quorum_is_recovered_from_the_survivor() {
-    for_each_seed(HISTORIES / 4, |seed| {
+    for_each_seed(RUNS / 4, |seed| {
         let mut random = StdRng::seed_from_u64(seed);
         let mut world = World::new([3, 5][(seed % 2) as usize]);
         traced(&format!("SEED={seed}"), &mut world, |world| {
@@ -188,7 +188,7 @@ fn lost_quorum_is_recovered_from_the_survivor() {
 /// After random faults, and possibly the loss of all volumes, the user restores a backup.
 #[test]
 fn in_place_restore_succeeds_from_any_state() {
-    for_each_seed(HISTORIES / 4, |seed| {
+    for_each_seed(RUNS / 4, |seed| {
         let mut random = StdRng::seed_from_u64(seed);
         let mut world = World::new([1, 3, 5][(seed % 3) as usize]);
         traced(&format!("SEED={seed}"), &mut world, |world| {
@@ -210,7 +210,7 @@ fn in_place_restore_succeeds_from_any_state() {
 /// Only the volumes and the spec are left. The spec may require peer TLS that the members did not have.
 #[test]
 fn cluster_recovers_from_volumes_alone() {
-    for_each_seed(HISTORIES / 4, |seed| {
+    for_each_seed(RUNS / 4, |seed| {
         let mut random = StdRng::seed_from_u64(seed);
         let mut world = World::new([1, 3, 5][(seed % 3) as usize]);
         if random.random_bool(0.5) {
@@ -278,7 +278,7 @@ fn cluster_bootstraps_and_scales_without_faults() {
             world.step();
         }
         assert_eq!(world.voters().len(), usize::try_from(replicas).unwrap());
-        assert_eq!(classify(&world.observe()), Class::Healthy);
+        assert_eq!(classify(&world.observe()), ClusterHealth::Healthy);
     }
     assert_eq!(world.bootstraps, 1);
 }
@@ -304,7 +304,7 @@ fn bad_template_is_rolled_back_without_losing_volumes() {
                 restarts += u32::from(matches!(world.step(), Action::Roll { .. }));
             }
             assert_eq!(restarts, 2, "one member is updated and rolled back");
-            assert_eq!(classify(&world.observe()), Class::Healthy);
+            assert_eq!(classify(&world.observe()), ClusterHealth::Healthy);
             world.generation += 1;
             world.converge();
             assert!(world.volumes.keys().eq(&volumes), "a volume was lost");

@@ -10,10 +10,11 @@ use metastore_operator_api::{
     RestoreInPlaceTask, RestoreSource, TaskSpec, TaskStatus, TlsMode, names,
 };
 use metastore_operator_core::{
-    Action, ClaimObservation, Class, FORCED_TEMPLATE_HASH, Identity, IdentityChange, JobReport,
-    JobState, ListedMember, MemberObservation, MemberPhase, NodeObservation, Observation,
-    PodObservation, Probe, ProbeResponse, RestoreObservation, Start, StorageState, TaskObservation,
-    TaskStep, VerifyReport, change_identity, classify, decide, next_tls_mode, quorum,
+    Action, ClaimObservation, ClusterHealth, FORCED_TEMPLATE_HASH, Identity, IdentityChange,
+    JobReport, JobState, ListedMember, MemberObservation, MemberPhase, NodeObservation,
+    Observation, PodObservation, Probe, ProbeResponse, RestoreObservation, StartMode, StorageState,
+    TaskObservation, TaskStep, VerifyReport, change_identity, classify, decide, next_tls_mode,
+    quorum,
 };
 
 /// The number of steps within which the world must converge.
@@ -27,15 +28,14 @@ const IDLE_STEPS: usize = 4;
 
 /// A StatefulSet, its Pod and its ConfigMap.
 #[derive(Clone, Debug)]
-pub struct Set {
+pub struct StatefulSet {
     pub replicas: i32,
     pub hash: String,
     pod_hash: String,
     phase: MemberPhase,
     id: Option<u64>,
-    fenced: bool,
     join: Vec<(String, String)>,
-    start: Start,
+    start: StartMode,
     /// Whether the member is configured to force a new cluster on startup.
     forced: bool,
     /// Steps until the Pod runs again.
@@ -71,7 +71,7 @@ pub struct World {
     pub bad_generation: Option<u64>,
     status: ClusterStatus,
     pub identity: Option<Identity>,
-    pub sets: BTreeMap<String, Set>,
+    pub sets: BTreeMap<String, StatefulSet>,
     pub volumes: BTreeMap<String, Volume>,
     pub list: Vec<ListedMember>,
     pub leader: Option<u64>,
@@ -193,19 +193,19 @@ impl World {
     }
 
     /// Returns the member's ID if it is running with intact data.
-    fn serves(&self, name: &str) -> Option<u64> {
-        self.runs(name).filter(|_| self.volumes[name].repair == 0)
+    fn serving_id(&self, name: &str) -> Option<u64> {
+        self.running_id(name).filter(|_| self.volumes[name].repair == 0)
     }
 
     /// Whether the member is a running voter in a repair that will finish.
     fn is_repairing(&self, name: &str) -> bool {
-        let is_listed = self.runs(name).is_some_and(|id| self.voters().contains(&id));
+        let is_listed = self.running_id(name).is_some_and(|id| self.voters().contains(&id));
         is_listed && (1..=LONG_REPAIR_STEPS).contains(&self.volumes[name].repair)
     }
 
     /// Corrupts a voter's storage, unless that could lose the quorum permanently.
     pub fn corrupt(&mut self, name: &str, steps: u32) -> bool {
-        let is_voter = self.serves(name).is_some_and(|id| self.voters().contains(&id));
+        let is_voter = self.serving_id(name).is_some_and(|id| self.voters().contains(&id));
         let is_damaged = is_voter && self.may_lose(name);
         if is_damaged {
             self.volumes.get_mut(name).unwrap().repair = steps;
@@ -214,32 +214,33 @@ impl World {
         is_damaged
     }
 
-    /// Like `serves`, but includes a member that is repairing its storage.
-    fn runs(&self, name: &str) -> Option<u64> {
+    /// Like `serving_id`, but includes a member that is repairing its storage.
+    fn running_id(&self, name: &str) -> Option<u64> {
         let set = self.sets.get(name)?;
         let volume = self.volumes.get(name)?;
-        let runs = set.replicas == 1 && set.down == 0 && set.lost.is_none() && !self.is_bad(set);
-        volume.data_of.filter(|_| runs)
+        let is_running =
+            set.replicas == 1 && set.down == 0 && set.lost.is_none() && !self.is_bad(set);
+        volume.data_of.filter(|_| is_running)
     }
 
-    fn is_bad(&self, set: &Set) -> bool {
+    fn is_bad(&self, set: &StatefulSet) -> bool {
         self.bad_generation.is_some_and(|bad| set.pod_hash.contains(&hash_of(bad)))
     }
 
     fn is_up(&self, id: u64) -> bool {
         let mut sets = self.sets.iter();
-        sets.any(|(name, set)| self.serves(name) == Some(id) && self.can_reach_peers(id, set))
+        sets.any(|(name, set)| self.serving_id(name) == Some(id) && self.can_reach_peers(id, set))
     }
 
     /// Whether the member and its peers accept each other's URL schemes. A member with certificates can dial both.
-    fn can_reach_peers(&self, id: u64, set: &Set) -> bool {
+    fn can_reach_peers(&self, id: u64, set: &StatefulSet) -> bool {
         let is_tls = |listed: &ListedMember| listed.peer_urls[0].starts_with("https");
         let schemes = set.pod_hash.rsplit('-').next().unwrap();
         let accepts = |scheme| schemes.split('+').any(|accepted| accepted == scheme);
-        let is_alone = self.list.len() == 1 || set.pod_hash == FORCED_TEMPLATE_HASH;
+        let is_single_member = self.list.len() == 1 || set.pod_hash == FORCED_TEMPLATE_HASH;
         let mut entries = self.list.iter().filter(|listed| listed.id == id);
         let is_reached = entries.all(|entry| accepts(if is_tls(entry) { "https" } else { "http" }));
-        is_alone || (is_reached && (accepts("https") || !self.list.iter().any(is_tls)))
+        is_single_member || (is_reached && (accepts("https") || !self.list.iter().any(is_tls)))
     }
 
     pub fn voters(&self) -> Vec<u64> {
@@ -256,7 +257,7 @@ impl World {
     fn tick(&mut self) {
         self.now = self.now.checked_add(Duration::from_secs(10)).unwrap();
         let running = self.sets.keys().filter(|name| {
-            self.volumes.get(*name).is_some_and(|v| v.repair > 0) && self.runs(name).is_some()
+            self.volumes.get(*name).is_some_and(|v| v.repair > 0) && self.running_id(name).is_some()
         });
         for name in running.filter(|_| self.has_quorum()).cloned().collect::<Vec<_>>() {
             let volume = self.volumes.get_mut(&name).unwrap();
@@ -288,7 +289,7 @@ impl World {
             }
         }
         for name in &forced {
-            let Some(id) = self.serves(name) else {
+            let Some(id) = self.serving_id(name) else {
                 continue;
             };
             let survivor = self.identity.as_ref().and_then(|i| i.recovering.as_ref());
@@ -305,9 +306,9 @@ impl World {
     }
 
     /// Starts a server with an empty volume.
-    fn start_empty(&mut self, name: &str, start: &Start) {
+    fn start_empty(&mut self, name: &str, start: &StartMode) {
         let id = match start {
-            Start::Bootstrap => {
+            StartMode::Bootstrap => {
                 self.bootstraps += 1;
                 let id = self.next_id;
                 self.next_id += 1;
@@ -323,7 +324,7 @@ impl World {
                 }];
                 id
             }
-            Start::Join(initial_cluster) => {
+            StartMode::Join(initial_cluster) => {
                 let mut known: Vec<_> = self.list.iter().map(|m| m.peer_urls[0].clone()).collect();
                 let mut initial_cluster: Vec<_> =
                     initial_cluster.iter().map(|(_, url)| url.clone()).collect();
@@ -341,7 +342,7 @@ impl World {
                 entry.id
             }
             // The server exits, because it is configured to start only with existing data.
-            Start::Run => return,
+            StartMode::Run => return,
         };
         self.volumes.get_mut(name).unwrap().data_of = Some(id);
     }
@@ -353,7 +354,7 @@ impl World {
             .sets
             .iter()
             .map(|(name, set)| {
-                let id = self.serves(name);
+                let id = self.serving_id(name);
                 let is_listed = id.is_some_and(|id| self.list.iter().any(|m| m.id == id));
                 let is_up = id.is_some_and(|id| self.is_up(id));
                 let probe = match id {
@@ -367,7 +368,7 @@ impl World {
                     }),
                     _ => Probe::Failed("no response".into()),
                 };
-                let storage = match self.runs(name) {
+                let storage = match self.running_id(name) {
                     Some(_) if id.is_none() => {
                         StorageState::Repairing("it is being repaired".into())
                     }
@@ -381,7 +382,6 @@ impl World {
                     template_hash: set.hash.clone(),
                     phase: set.phase,
                     recorded_id: set.id,
-                    is_fenced: set.fenced,
                     join_list: set.join.clone(),
                     pod: (set.replicas == 1 || set.lost.is_some()).then(|| PodObservation {
                         is_ready: is_listed && is_up && has_quorum,
@@ -424,13 +424,13 @@ impl World {
             rollback: self.is_rolled_back().then(|| ("RolledBack".to_owned(), String::new())),
             desired_storage_bytes: 10 << 30,
             quota_bytes: 9 << 30,
-            fresh_name: format!("c-{:05}", self.next_name),
+            next_member_name: format!("c-{:05}", self.next_name),
             previous: self.status.clone(),
             restore: self.task.as_ref().and_then(|task| {
                 let desired = task.spec.restore_in_place.as_ref()?;
                 let record = self.identity.as_ref().and_then(|i| i.restore.as_ref());
-                let has_begun = record.is_some_and(|record| record.task == task.name);
-                (!has_begun).then(|| RestoreObservation {
+                let has_started = record.is_some_and(|record| record.task == task.name);
+                (!has_started).then(|| RestoreObservation {
                     task: task.name.clone(),
                     source: Ok(desired.source.clone().unwrap()),
                     test_restore: self.test_restore.clone(),
@@ -446,7 +446,7 @@ impl World {
     /// Applies an action as the members and Kubernetes would, and asserts the safety invariants.
     fn act(&mut self, observed: &Observation, action: &Action) {
         match action {
-            Action::Wait(_) | Action::ApplyStaticObjects | Action::SetFinalizer { .. } => {}
+            Action::Wait(_) | Action::ApplySharedObjects | Action::SetFinalizer { .. } => {}
             Action::CreateIdentity { seed } => {
                 assert!(self.identity.is_none() && self.bootstraps == 0);
                 self.identity = Some(Identity { seed: seed.clone(), ..Identity::default() });
@@ -457,7 +457,7 @@ impl World {
             }
             Action::UpdateIdentity(change) => self.change_identity(observed, change),
             Action::CreateMember { name, start } => self.create(observed, name, start),
-            Action::SetStart { name, start, member_id } => {
+            Action::SetStartMode { name, start, member_id } => {
                 let set = self.sets.get_mut(name).unwrap();
                 // The ConfigMap is written first.
                 set.start = start.clone();
@@ -466,7 +466,7 @@ impl World {
                     return;
                 }
                 let set = self.sets.get_mut(name).unwrap();
-                if let Start::Join(initial_cluster) = start {
+                if let StartMode::Join(initial_cluster) = start {
                     set.join = initial_cluster.clone();
                 } else {
                     set.phase = MemberPhase::Running;
@@ -557,10 +557,10 @@ impl World {
                     }
                     TaskStep::Begin => JobPhase::Running,
                     TaskStep::Finish { phase, .. } => *phase,
-                    other => panic!("the model does not know {other:?}"),
+                    other => panic!("not modeled: {other:?}"),
                 };
             }
-            other => panic!("the model does not know {other:?}"),
+            other => panic!("not modeled: {other:?}"),
         }
     }
 
@@ -575,8 +575,8 @@ impl World {
         self.identity = Some(change_identity(identity, change, observed, self.now));
     }
 
-    fn create(&mut self, observed: &Observation, name: &str, start: &Start) {
-        if *start == Start::Bootstrap {
+    fn create(&mut self, observed: &Observation, name: &str, start: &StartMode) {
+        if *start == StartMode::Bootstrap {
             let is_bootstrapped = self.identity.as_ref().is_some_and(|i| i.cluster_id.is_some());
             assert!(!is_bootstrapped, "bootstrapped twice");
         }
@@ -584,35 +584,34 @@ impl World {
         if self.crashes_here() {
             return;
         }
-        if *start != Start::Run {
+        if *start != StartMode::Run {
             self.volumes.entry(name.to_owned()).or_default();
             if self.crashes_here() {
                 return;
             }
         }
         let phase = match start {
-            Start::Bootstrap => MemberPhase::Forming,
-            Start::Join(_) => MemberPhase::Joining,
-            Start::Run => MemberPhase::Running,
+            StartMode::Bootstrap => MemberPhase::Forming,
+            StartMode::Join(_) => MemberPhase::Joining,
+            StartMode::Run => MemberPhase::Running,
         };
         let identity = self.identity.as_ref();
         let is_restored = identity.is_some_and(|identity| identity.restore.is_some());
-        let mark = if is_restored && *start == Start::Bootstrap {
+        let prefix = if is_restored && *start == StartMode::Bootstrap {
             names::RESTORING_HASH_PREFIX
         } else {
             ""
         };
         self.sets.insert(
             name.to_owned(),
-            Set {
+            StatefulSet {
                 replicas: 1,
-                hash: format!("{mark}{}", observed.desired_template_hash),
+                hash: format!("{prefix}{}", observed.desired_template_hash),
                 pod_hash: String::new(),
                 phase,
                 id: None,
-                fenced: false,
                 join: match start {
-                    Start::Join(initial_cluster) => initial_cluster.clone(),
+                    StartMode::Join(initial_cluster) => initial_cluster.clone(),
                     _ => Vec::new(),
                 },
                 start: start.clone(),
@@ -627,16 +626,14 @@ impl World {
     fn roll(&mut self, observed: &Observation, name: &str) {
         assert!(
             !self.is_repairing(name) || !self.has_quorum(),
-            "{name} was restarted in its repair"
+            "{name} was restarted during its repair"
         );
-        let id = self.serves(name).filter(|_| self.has_quorum());
+        let id = self.serving_id(name).filter(|_| self.has_quorum());
         if let Some(id) = id.filter(|id| self.voters().contains(id)) {
             let voters = self.voters();
             let others = voters.iter().filter(|v| **v != id && self.is_up(**v)).count();
-            let settled = self
-                .sets
-                .iter()
-                .all(|(other, set)| other == name || set.hash == set.pod_hash || set.fenced);
+            let settled =
+                self.sets.iter().all(|(other, set)| other == name || set.hash == set.pod_hash);
             assert!(
                 voters.len() == 1 || others >= quorum(voters.len()),
                 "a restart broke the quorum"
@@ -659,7 +656,7 @@ impl World {
             let is_surplus = self.voters().len() > usize::try_from(self.spec.replicas).unwrap();
             for name in self.sets.keys().filter(|name| self.is_repairing(name)) {
                 assert!(
-                    is_surplus && self.runs(name) == Some(id),
+                    is_surplus && self.running_id(name) == Some(id),
                     "a removal during the repair of {name}"
                 );
             }
@@ -819,7 +816,7 @@ impl World {
             }
         }
         let observed = self.observe();
-        assert_eq!(classify(&observed), Class::Healthy, "the cluster did not converge");
+        assert_eq!(classify(&observed), ClusterHealth::Healthy, "the cluster did not converge");
         let desired = usize::try_from(self.spec.replicas).unwrap();
         assert_eq!(self.voters().len(), desired, "wrong number of voters");
         assert_eq!(self.list.len(), desired);
@@ -835,7 +832,7 @@ impl World {
         let action = self.step();
         let is_idle =
             matches!(action, Action::Wait(interval) if interval >= Duration::from_secs(30));
-        is_idle && classify(&self.observe()) == Class::Healthy
+        is_idle && classify(&self.observe()) == ClusterHealth::Healthy
     }
 
     /// Deletes the volumes of all voters but one, and creates a `recoverQuorum` task for that survivor.
@@ -880,9 +877,7 @@ impl World {
         self.log(&format!("quorum recovery from {survivor} requested"));
         true
     }
-}
 
-impl World {
     /// Requests an in-place restore, optionally after losing all volumes. Returns false if there is no cluster yet.
     pub fn restore_in_place(&mut self, is_all_lost: bool) -> bool {
         let identity = self.identity.as_ref();
@@ -906,7 +901,7 @@ impl World {
             spec: TaskSpec {
                 restore_in_place: Some(RestoreInPlaceTask {
                     accept_data_loss: "7".into(),
-                    source: Some(RestoreSource::of_artifact(store, "a")),
+                    source: Some(RestoreSource::from_artifact(store, "a")),
                     safety_backup: true,
                     ..RestoreInPlaceTask::default()
                 }),

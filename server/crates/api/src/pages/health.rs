@@ -20,9 +20,9 @@ enum Check {
 }
 
 /// Liveness checks: a failure means that the process should be restarted.
-const LIVE: &[Check] = &[Check::SerializableRead];
+const LIVENESS_CHECKS: &[Check] = &[Check::SerializableRead];
 /// Readiness checks: a failure means that clients should go elsewhere.
-const READY: &[Check] =
+const READINESS_CHECKS: &[Check] =
     &[Check::DataCorruption, Check::SerializableRead, Check::LinearizableRead, Check::NonLearner];
 
 impl Check {
@@ -57,7 +57,6 @@ fn alarms(member: &Member) -> Vec<AlarmType> {
     raised.into_iter().map(|alarm| alarm.alarm()).collect()
 }
 
-/// Performs a serializable or linearizable read.
 async fn read(member: &Member, serializable: bool) -> Result<(), RequestError> {
     if !serializable {
         if let Some(stall) = member.keyspace.mirror().stall() {
@@ -85,8 +84,8 @@ pub async fn handle<B>(member: &Member, request: &Request<B>) -> Option<HttpResp
     let path = request.uri().path();
     let checks = match path {
         "/health" => &[][..],
-        "/livez" => LIVE,
-        "/readyz" => READY,
+        "/livez" => LIVENESS_CHECKS,
+        "/readyz" => READINESS_CHECKS,
         _ => one_check(path)?,
     };
     if request.method() != Method::GET {
@@ -124,8 +123,8 @@ fn warn_about_unknown_checks(checks: &[Check], excluded: &BTreeSet<String>) {
 /// `/livez/NAME` or `/readyz/NAME`.
 fn one_check(path: &str) -> Option<&'static [Check]> {
     let (all, name) = match path.strip_prefix("/livez/") {
-        Some(name) => (LIVE, name),
-        None => (READY, path.strip_prefix("/readyz/")?),
+        Some(name) => (LIVENESS_CHECKS, name),
+        None => (READINESS_CHECKS, path.strip_prefix("/readyz/")?),
     };
     let position = all.iter().position(|check| check.name() == name)?;
     Some(&all[position..=position])

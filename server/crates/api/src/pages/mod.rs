@@ -158,7 +158,7 @@ impl Pages {
             .collect();
         match serde_json::to_string(&members) {
             Ok(body) => text(StatusCode::OK, "application/json", body + "\n"),
-            Err(problem) => error(StatusCode::INTERNAL_SERVER_ERROR, &problem.to_string()),
+            Err(cause) => error(StatusCode::INTERNAL_SERVER_ERROR, &cause.to_string()),
         }
     }
 }

@@ -47,7 +47,7 @@ pub(super) async fn handle<B>(member: &Arc<Member>, request: &Request<B>) -> Opt
     };
     let (status, body) = match result {
         Ok(body) => (StatusCode::OK, body),
-        Err(error) => problem(error),
+        Err(error) => error_response(error),
     };
     let mut response = text(status, "application/json", format!("{body}\n"));
     let headers = response.headers_mut();
@@ -164,7 +164,7 @@ async fn scan<B>(
         // Hold the permit here, since the scan may outlive the request.
         let _permit = permit;
         if wants_prefixes {
-            return reader.prefixes(&prefix, PREFIXES_MAX).map(show_prefixes);
+            return reader.prefixes(&prefix, PREFIXES_MAX).map(prefixes_json);
         }
         let words = words.split(u8::is_ascii_whitespace);
         let words = words.filter(|word| !word.is_empty()).map(<[u8]>::to_vec);
@@ -175,7 +175,7 @@ async fn scan<B>(
     Ok(work.await.map_err(|_| EtcdError::Stopped)??)
 }
 
-fn show_prefixes(prefixes: Vec<PrefixStats>) -> Value {
+fn prefixes_json(prefixes: Vec<PrefixStats>) -> Value {
     let prefixes = prefixes.into_iter().map(|stats| {
         json!({
             "prefix": key_text::encode(&stats.prefix),
@@ -198,7 +198,7 @@ fn names_json(names: Names) -> Value {
     json!({ "count": names.count, "items": items.collect::<Vec<_>>() })
 }
 
-fn problem(error: RequestError) -> (StatusCode, Value) {
+fn error_response(error: RequestError) -> (StatusCode, Value) {
     let status = tonic::Status::from(error);
     let code = match status.code() {
         Code::PermissionDenied => StatusCode::FORBIDDEN,

@@ -60,7 +60,7 @@ struct AppendConnection {
     session: u64,
     /// False while a frame is being written and after an error.
     clean: bool,
-    /// Since when we have been waiting for a response. Outlives sessions, because openraft cancels a heartbeat long
+    /// When the wait for a response began. Outlives sessions, because openraft cancels a heartbeat long
     /// before its response is overdue.
     waiting_since: Option<Instant>,
 }
@@ -216,7 +216,6 @@ impl AppendClient {
                 let oldest = sent.front().map(|(at, _)| *at);
                 let waiting = oldest.is_some();
                 if !waiting && !input_open {
-                    // Every request has its response, and the input has ended.
                     return;
                 }
                 let silent_since = oldest.map_or(last_response_at, |oldest| oldest.max(last_response_at));
@@ -397,10 +396,14 @@ pub(crate) async fn serve_appends(
                 return;
             }
         };
-        let (number, acknowledged) = (message.session, message.acknowledged);
+        let (session_number, acknowledged) = (message.session, message.acknowledged);
         if !recovery.can_acknowledge() {
             let result = Some(recovery.rejection());
-            if responses.send(peer::AppendResponse { session: number, result }).await.is_err() {
+            if responses
+                .send(peer::AppendResponse { session: session_number, result })
+                .await
+                .is_err()
+            {
                 return;
             }
             continue;
@@ -416,18 +419,18 @@ pub(crate) async fn serve_appends(
         let positions = request.prev_log_id.into_iter().chain(entries).map(position);
         invariants.check_leader(request.vote.leader_id.term, positions);
         let requests = match &session {
-            Some((current, requests)) if *current == number => requests.clone(),
+            Some((current, requests)) if *current == session_number => requests.clone(),
             _ => {
                 let (requests, receiver) = mpsc::channel(REQUESTS_IN_FLIGHT_MAX);
                 tokio::spawn(serve_session(
-                    number,
+                    session_number,
                     receiver,
                     raft.clone(),
                     contact.clone(),
                     (recovery.clone(), acknowledged),
                     responses.clone(),
                 ));
-                session = Some((number, requests.clone()));
+                session = Some((session_number, requests.clone()));
                 requests
             }
         };

@@ -30,14 +30,13 @@ pub(crate) mod method {
     /// A no-op. An isolated member sends it to find out whether it was removed.
     pub(crate) const PING: u32 = 5;
     pub(crate) const CONFIRM_LEADER: u32 = 6;
-    /// Handled by `LeaderLoss`.
+    /// Handled by `LeaderLossDetector`.
     pub(crate) const LEADER_LOSS: u32 = 7;
     /// An extra heartbeat. openraft keeps only one of its own in flight.
     pub(crate) const HEARTBEAT: u32 = 8;
     pub(crate) const CONFIRM_RECOVERY: u32 = 12;
 }
 
-/// Handles control calls.
 pub(crate) struct ControlService {
     pub(crate) raft: RaftNode,
     pub(crate) leadership: Arc<Leadership>,
@@ -68,7 +67,7 @@ impl ControlService {
                 };
                 let response = result.map_err(|error| error.to_string())?;
                 if method == method::VOTE && response.vote_granted {
-                    self.contact.voted();
+                    self.contact.record_vote();
                 }
                 Ok(encode(&vote_response_to_message(&response)))
             }
@@ -258,7 +257,7 @@ pub(crate) fn read_index_from_message(
         Outcome::NoLeader => Err(ReadIndexError::NoLeader),
         Outcome::LeaderChanged => Err(ReadIndexError::LeaderChanged),
         Outcome::TimedOut => Err(ReadIndexError::TimedOut),
-        // The leader is stopping, this member is not.
+        // It is the leader that has stopped, so the reader should retry.
         Outcome::Stopped => Err(ReadIndexError::NoLeader),
     }
 }

@@ -43,7 +43,6 @@ pub(crate) struct Timeouts {
     pub(crate) snapshot_progress: Duration,
 }
 
-/// The IDs of this member and its cluster.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Identity {
     pub(crate) cluster_id: u64,
@@ -63,7 +62,6 @@ impl Connection {
     }
 }
 
-/// Why dialing failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DialError {
     /// The member is not responding, or a different member is at its address.

@@ -229,7 +229,7 @@ impl FrameWriter {
     }
 
     pub(crate) async fn close(&mut self) {
-        // The other side may have closed before.
+        // The peer may already have closed the connection.
         let _ = self.stream.shutdown().await;
     }
 }
@@ -245,7 +245,7 @@ pub fn put_frame<M: Message>(buffer: &mut BytesMut, message: &M) {
     let length = buffer.len() - start - HEADER_BYTES;
     assert!(
         length <= MESSAGE_BYTES_MAX,
-        "a message of {length} bytes: the limit on requests is above what a frame can carry"
+        "a message of {length} bytes exceeds the maximum frame size"
     );
     let checksum = crc32c::crc32c(&buffer[start + HEADER_BYTES..]);
     let mut header = &mut buffer[start..start + HEADER_BYTES];

@@ -35,7 +35,7 @@ const TURN: Duration = Duration::from_millis(15);
 const TURNS_MAX: usize = 3;
 
 /// Detects that the leader's process has exited.
-pub(crate) struct LeaderLoss {
+pub(crate) struct LeaderLossDetector {
     pub(crate) member: u64,
     pub(crate) raft: RaftNode,
     pub(crate) leadership: Arc<Leadership>,
@@ -50,7 +50,7 @@ pub(crate) struct LeaderLoss {
     pub(crate) recovery: Arc<RecoveryGate>,
 }
 
-impl LeaderLoss {
+impl LeaderLossDetector {
     /// Records a new append or heartbeat connection from `sender`.
     pub(crate) fn on_connect(&self, sender: u64) {
         *self.connections.lock().entry(sender).or_default() += 1;

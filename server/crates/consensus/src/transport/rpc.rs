@@ -21,11 +21,11 @@ use crate::error::PeerError;
 use crate::peers::PeerHandler;
 
 /// Bytes to coalesce into one write.
-const WRITE_BYTES: usize = 256 * 1024;
+const WRITE_BATCH_BYTES: usize = 256 * 1024;
 /// How long a write may stall before the connection is closed.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Capacity of the send queue. When it is full, callers wait within their own timeout.
-const CALLS_UNSENT_MAX: usize = 1024;
+const SEND_QUEUE_CAPACITY: usize = 1024;
 /// Request bytes that the server processes concurrently per connection. Beyond this, it stops reading.
 const CALL_BYTES_MAX: u32 = 64 << 20;
 /// Minimum bytes charged per call, to cover its task and response.
@@ -52,7 +52,7 @@ pub(crate) struct RpcClient {
 impl RpcClient {
     /// Spawns the connection task on the current runtime.
     pub(crate) fn start(dialer: Arc<Dialer>, member: u64, channel: peer::Channel) -> Self {
-        let (calls, receiver) = mpsc::channel(CALLS_UNSENT_MAX);
+        let (calls, receiver) = mpsc::channel(SEND_QUEUE_CAPACITY);
         let reset = Arc::new(Notify::new());
         let client = Client { dialer, member, channel, reset: reset.clone() };
         tokio::spawn(client.run(receiver));
@@ -152,7 +152,7 @@ impl Client {
                     }
                 }
             }
-            while writer.buffered() < WRITE_BYTES
+            while writer.buffered() < WRITE_BATCH_BYTES
                 && let Ok(call) = calls.try_recv()
             {
                 enqueue(&mut writer, &pending, &mut next_id, call);
@@ -171,7 +171,7 @@ impl Client {
                 },
                 _ = interval.tick(), if !pending.lock().is_empty() => Next::Tick,
                 _ = &mut responses => break,
-                // A call that had to connect first may time out on a healthy connection, so keep a new one.
+                // A call that had to connect first may time out on a healthy connection, so do not reset a recent one.
                 () = self.reset.notified(), if opened.elapsed() > self.dialer.timeouts.connect => break,
             };
         }
@@ -182,7 +182,7 @@ impl Client {
     }
 }
 
-/// Next event for the task of a connection.
+/// The connection task's next event.
 enum Next {
     Call(Call),
     Tick,
@@ -337,7 +337,7 @@ async fn write_responses(
     while let Some((response, permit)) = responses.recv().await {
         writer.put(&response);
         permits.push(permit);
-        while writer.buffered() < WRITE_BYTES
+        while writer.buffered() < WRITE_BATCH_BYTES
             && let Ok((response, permit)) = responses.try_recv()
         {
             writer.put(&response);

@@ -14,7 +14,7 @@ use super::append::serve_appends;
 use super::control::{self, ControlService, method};
 use super::dialer::{Connection, Dialer};
 use super::frame::{FrameWriter, PROTOCOL, split};
-use super::leader_loss::LeaderLoss;
+use super::leader_loss::LeaderLossDetector;
 use super::rpc::{CallHandler, serve_calls};
 use super::snapshot::SnapshotService;
 use super::{Listener, Negotiation};
@@ -31,7 +31,6 @@ const NEGOTIATIONS_MAX: usize = 1024;
 /// Delay after a failed accept, most likely due to file descriptor exhaustion.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Serves other members.
 pub(crate) struct PeerServer {
     pub(crate) dialer: Arc<Dialer>,
     pub(crate) invariants: Arc<Invariants>,
@@ -40,7 +39,7 @@ pub(crate) struct PeerServer {
     pub(crate) contact: Arc<Contact>,
     pub(crate) control: Arc<ControlService>,
     pub(crate) snapshots: SnapshotService,
-    pub(crate) leader_loss: LeaderLoss,
+    pub(crate) leader_loss: LeaderLossDetector,
 }
 
 impl PeerServer {
@@ -79,11 +78,10 @@ impl PeerServer {
     /// Detects the protocol and performs the handshake.
     async fn negotiate(&self, negotiation: Negotiation) -> Option<IdentifiedConnection> {
         let negotiated = tokio::time::timeout(NEGOTIATION_TIMEOUT, negotiation).await;
-        self.identify(negotiated.ok()?.ok()??).await
+        self.handshake(negotiated.ok()?.ok()??).await
     }
 
-    /// The handshake.
-    async fn identify(&self, stream: BoxedStream) -> Option<IdentifiedConnection> {
+    async fn handshake(&self, stream: BoxedStream) -> Option<IdentifiedConnection> {
         // Traffic is attributed to the sender only after the `Hello`.
         let (mut reader, mut writer) = split(stream, Arc::default());
         let hello = reader.hello(NEGOTIATION_TIMEOUT).await.ok()?;
@@ -220,7 +218,7 @@ async fn evict_negotiations(
             return;
         }
         negotiations.drain(..negotiations.len().div_ceil(2));
-        // Lets them close their connections.
+        // Let the evicted tasks close their connections.
         tokio::task::yield_now().await;
     }
 }

@@ -189,9 +189,9 @@ pub(crate) struct SnapshotService {
 }
 
 /// A directory that is removed on drop, unless it has been moved away.
-struct Incoming(PathBuf);
+struct IncomingDirectory(PathBuf);
 
-impl Drop for Incoming {
+impl Drop for IncomingDirectory {
     fn drop(&mut self) {
         if let Err(error) = fs::remove_dir_all(&self.0)
             && error.kind() != io::ErrorKind::NotFound
@@ -279,7 +279,7 @@ impl SnapshotService {
     async fn receive_snapshot(
         &self,
         connection: &mut Connection,
-    ) -> io::Result<(RaftVote, SnapshotOf<TypeConfig, SnapshotFiles>, Incoming)> {
+    ) -> io::Result<(RaftVote, SnapshotOf<TypeConfig, SnapshotFiles>, IncomingDirectory)> {
         let first: peer::SnapshotFrame = connection.reader.expect(self.progress_timeout).await?;
         let Some(peer::snapshot_frame::Frame::Start(start)) = first.frame else {
             return Err(io::Error::other("missing SnapshotStart frame"));
@@ -301,7 +301,7 @@ impl SnapshotService {
         let directory =
             run_blocking(move || state_machine.incoming_directory().map_err(io::Error::other))
                 .await?;
-        let incoming = Incoming(directory.clone());
+        let incoming = IncomingDirectory(directory.clone());
         self.receive_files(connection, &directory, start.files).await?;
         self.counters.snapshots_received.fetch_add(1, Ordering::Relaxed);
         let snapshot = Snapshot {
@@ -338,13 +338,13 @@ impl SnapshotService {
                 remaining -= data.len() as u64;
                 checksum = crc32c::crc32c_append(checksum, &data);
                 unsynced += data.len();
-                let is_due = unsynced >= SYNC_BYTES;
-                if is_due {
+                let needs_sync = unsynced >= SYNC_BYTES;
+                if needs_sync {
                     unsynced = 0;
                 }
                 file = run_blocking(move || {
                     file.write_all(&data)?;
-                    if is_due {
+                    if needs_sync {
                         file.sync_data()?;
                     }
                     Ok(file)
@@ -389,7 +389,7 @@ async fn respond(
 /// Checks that a name received from the network is a single path component, to prevent path traversal.
 ///
 /// # Errors
-/// `InvalidData` if it is not.
+/// `InvalidData` if it is not. Reject the snapshot.
 pub fn validate_file_name(name: &str) -> io::Result<&Path> {
     let path = Path::new(name);
     let mut components = path.components();

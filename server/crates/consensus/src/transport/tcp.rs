@@ -21,7 +21,7 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// Sets the socket options of a peer connection.
 ///
 /// # Errors
-/// An I/O error if `setsockopt` fails.
+/// An I/O error if `setsockopt` fails. Drop the connection.
 pub fn prepare(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let socket = socket2::SockRef::from(stream);

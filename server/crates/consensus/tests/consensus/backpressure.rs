@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use metastore_consensus::{ConsensusOptions, ProposeError, form_cluster};
+use metastore_consensus::{ConsensusOptions, ProposeError, bootstrap_cluster};
 use metastore_raft_log::{Disk, DiskFile, DiskLock, LogIdentity, LogOptions, RaftLog, RealDisk};
 use parking_lot::{Condvar, Mutex};
 
@@ -118,7 +118,7 @@ async fn cluster() -> (Cluster, Vec<BlockableDisk>) {
         let identity = LogIdentity { cluster_id: CLUSTER, member_id: member };
         let log_disk = Arc::new(disk.clone());
         let log = RaftLog::open(log_disk, &directory.join("log"), identity, log_options).unwrap();
-        form_cluster(&log, member, [1, 2, 3].into()).unwrap();
+        bootstrap_cluster(&log, member, [1, 2, 3].into()).unwrap();
         let network = &cluster.network;
         let started = start_member_with(&options, member, &directory, network, log).unwrap();
         cluster.members.insert(member, started);
@@ -162,8 +162,8 @@ async fn a_leader_whose_disk_hangs_is_replaced() {
     disks[leader as usize - 1].set_blocked(false);
     for proposal in waiting {
         let result = with_timeout("the former leader responds", proposal).await;
-        let is_fine = !matches!(result.unwrap(), Err(ProposeError::Stopped));
-        assert!(is_fine, "the member has stopped");
+        let is_running = !matches!(result.unwrap(), Err(ProposeError::Stopped));
+        assert!(is_running, "the member has stopped");
     }
     cluster.converge().await;
     assert_eq!(*cluster.member(leader).handler_calls.fatal.lock(), None);

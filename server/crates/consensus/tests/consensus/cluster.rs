@@ -14,14 +14,14 @@ use metastore_consensus::testing::SharedTcpListener;
 use metastore_consensus::{
     BoxedStream, ChangeError, Consensus, ConsensusOptions, EntryLog, HandlerError, Listener,
     MembershipChange, PeerAddress, PeerDirectory, PeerHandler, ProposeError, ReadIndexError,
-    StartError, form_cluster,
+    StartError, bootstrap_cluster,
 };
 use metastore_raft_log::{LogIdentity, LogOptions, RaftLog, RealDisk};
 use parking_lot::Mutex;
 use tokio::io::AsyncReadExt;
 use tokio::time::Instant;
 
-use super::network::{CuttableConnector, Network};
+use super::network::{Network, PartitionableConnector};
 use super::toy::Toy;
 
 pub const CLUSTER: u64 = 0xc1;
@@ -137,10 +137,6 @@ impl PeerDirectory for Directory {
     fn is_removed(&self, member: u64) -> bool {
         self.toy.is_removed(member)
     }
-
-    fn is_member(&self, member: u64) -> bool {
-        !self.toy.is_removed(member)
-    }
 }
 
 /// A running member.
@@ -208,7 +204,7 @@ impl Cluster {
     }
 
     pub async fn stop(&mut self, member: u64) {
-        let stopped = self.members.remove(&member).expect("it runs");
+        let stopped = self.members.remove(&member).expect("the member is running");
         with_timeout("a member stops", stopped.consensus.shutdown()).await;
         stopped.toy.stop();
         assert_eq!(*stopped.handler_calls.fatal.lock(), None);
@@ -233,9 +229,9 @@ impl Cluster {
 
     pub async fn leader_among(&self, members: Vec<u64>) -> u64 {
         let agreed = eventually_or_none(|| {
-            let mut named = members.iter().map(|member| self.consensus(*member).leader());
-            let leader = named.next()??;
-            let agreed = named.all(|other| other == Some(leader));
+            let mut reported = members.iter().map(|member| self.consensus(*member).leader());
+            let leader = reported.next()??;
+            let agreed = reported.all(|other| other == Some(leader));
             // Followers keep reporting a stopped leader for a while.
             let is_leader = self.members.get(&leader)?.consensus.is_leader();
             (agreed && is_leader).then_some(leader)
@@ -287,7 +283,7 @@ impl Cluster {
 
     /// Waits until all members have applied the same commands.
     pub async fn converge(&self) {
-        eventually("the members have applied the same", || {
+        eventually("the members have applied the same commands", || {
             let mut all = self.members.values().map(|member| member.toy.commands());
             let first = all.next()?;
             let applied: BTreeSet<u64> =
@@ -347,7 +343,7 @@ pub fn open_log(directory: &Path, member: u64) -> RaftLog {
 /// Bootstraps the log of a founding member.
 pub fn new_log(directory: &Path, member: u64, voters: BTreeSet<u64>) -> RaftLog {
     let log = open_log(directory, member);
-    form_cluster(&log, member, voters).unwrap();
+    bootstrap_cluster(&log, member, voters).unwrap();
     log
 }
 
@@ -386,7 +382,7 @@ pub fn start_member_with(
         log,
         toy.clone(),
         Arc::new(Directory { network: network.clone(), toy: toy.clone() }),
-        Arc::new(CuttableConnector { network: network.clone(), member }),
+        Arc::new(PartitionableConnector { network: network.clone(), member }),
         move || {
             listener.set_nonblocking(true)?;
             Ok(vec![Box::new(SharedTcpListener {

@@ -118,7 +118,7 @@ async fn an_isolated_leader_reports_no_leader_and_rejoins_as_a_follower() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_isolated_follower_reports_no_leader_and_disturbs_nobody() {
+async fn an_isolated_follower_reports_no_leader_and_does_not_disrupt_the_cluster() {
     let cluster = Cluster::of(3, test_options()).await;
     let leader = cluster.leader().await;
     let follower = leader % 3 + 1;
@@ -143,13 +143,13 @@ async fn an_isolated_follower_reports_no_leader_and_disturbs_nobody() {
     assert_eq!(cluster.leader().await, leader);
     assert_eq!(cluster.consensus(follower).term(), term, "pre-vote keeps the term");
     // Heartbeats resume on a new connection, because the old one is a black hole.
-    eventually("the leader hears the follower's heartbeats", || {
+    eventually("the follower acknowledges heartbeats", || {
         let progress = cluster.consensus(leader).progress();
         let peer = progress.iter().find(|peer| peer.id == follower)?;
         (peer.active_for? > 2 * test_options().election_timeout).then_some(())
     })
     .await;
-    eventually("the follower hears the leader's", || {
+    eventually("the follower receives heartbeats", || {
         (cluster.consensus(follower).leader() == Some(leader)).then_some(())
     })
     .await;
@@ -237,7 +237,7 @@ struct FailingLog {
     log: RaftLog,
     failed: Arc<AtomicBool>,
     /// Disk reads block on this lock, holding a reference to it meanwhile.
-    files: Arc<tokio::sync::Mutex<()>>,
+    read_lock: Arc<tokio::sync::Mutex<()>>,
     /// The method that panics.
     panics_in: Arc<parking_lot::Mutex<&'static str>>,
 }
@@ -285,7 +285,7 @@ impl EntryLog for FailingLog {
     fn read(&self, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<LogEntry>> {
         self.enter("read");
         if self.log.is_only_on_disk(from) {
-            drop(futures::executor::block_on(self.files.clone().lock_owned()));
+            drop(futures::executor::block_on(self.read_lock.clone().lock_owned()));
         }
         EntryLog::read(&self.log, from, to, max_bytes)
     }
@@ -301,14 +301,14 @@ impl EntryLog for FailingLog {
 
 /// These methods are called by the core, the apply task and the heartbeat timer, respectively.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_panic_in_a_task_of_consensus_is_fatal() {
+async fn a_panic_in_a_consensus_task_is_fatal() {
     for method in ["append", "read", "write_hints"] {
         let mut cluster = Cluster::new(test_options());
         let directory = cluster.directory.path().join("1");
         let log = FailingLog {
             log: new_log(&directory.join("log"), 1, [1].into()),
             failed: Arc::default(),
-            files: Arc::default(),
+            read_lock: Arc::default(),
             panics_in: Arc::default(),
         };
         let panics_in = log.panics_in.clone();
@@ -331,7 +331,7 @@ async fn a_failing_log_is_fatal_and_acknowledges_nothing() {
     let log = FailingLog {
         log: new_log(&directory.join("log"), 1, [1].into()),
         failed: failed.clone(),
-        files: Arc::default(),
+        read_lock: Arc::default(),
         panics_in: Arc::default(),
     };
     let network = &cluster.network;
@@ -350,15 +350,15 @@ async fn a_failing_log_is_fatal_and_acknowledges_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_works_while_its_disk_reads_old_entries() {
+async fn disk_reads_of_old_entries_do_not_block_the_leader() {
     let mut cluster = Cluster::new(test_options());
     let directory = cluster.directory.path().join("1");
-    let files = Arc::new(tokio::sync::Mutex::new(()));
+    let read_lock = Arc::new(tokio::sync::Mutex::new(()));
     let real = new_log(&directory.join("log"), 1, [1].into());
     let log = FailingLog {
         log: real.clone(),
         failed: Arc::default(),
-        files: files.clone(),
+        read_lock: read_lock.clone(),
         panics_in: Arc::default(),
     };
     let member = start_member_with(&test_options(), 1, &directory, &cluster.network, log).unwrap();
@@ -367,12 +367,12 @@ async fn a_leader_works_while_its_disk_reads_old_entries() {
     while !real.is_only_on_disk(old) {
         cluster.propose(vec![b'x'; 500_000]).await;
     }
-    let references = Arc::strong_count(&files);
-    let slow_disk = files.lock().await;
+    let references = Arc::strong_count(&read_lock);
+    let slow_disk = read_lock.lock().await;
     let learner = MembershipChange::AddLearner(2);
     cluster.change(1, learner).await.unwrap();
     cluster.start(2);
-    let reads = || (Arc::strong_count(&files) > references).then_some(());
+    let reads = || (Arc::strong_count(&read_lock) > references).then_some(());
     eventually("the leader reads for the learner", reads).await;
     cluster.propose("meanwhile").await;
     drop(slow_disk);
@@ -382,12 +382,12 @@ async fn a_leader_works_while_its_disk_reads_old_entries() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_of_another_cluster_is_rejected() {
     let cluster = Cluster::of(1, test_options()).await;
-    let elsewhere = tempfile::tempdir().unwrap();
+    let other_directory = tempfile::tempdir().unwrap();
     // A separate data directory on the same network, with member 1 configured as a peer.
     let options = ConsensusOptions { cluster_id: CLUSTER + 1, ..test_options() };
-    let log = new_log(&elsewhere.path().join("log"), 2, [1, 2].into());
+    let log = new_log(&other_directory.path().join("log"), 2, [1, 2].into());
     let network = &cluster.network;
-    let foreign = start_member_with(&options, 2, elsewhere.path(), network, log).unwrap();
+    let foreign = start_member_with(&options, 2, other_directory.path(), network, log).unwrap();
     eventually("the foreign member is rejected", || {
         (cluster.consensus(1).counters().connections_rejected > 0).then_some(())
     })

@@ -66,7 +66,7 @@ fn outcome(stored_commit: Option<u64>, act: fn(&Invariants)) -> Option<String> {
     let reason = calls.fatal.lock().clone();
     assert_eq!(panicked, reason.is_some(), "{reason:?}");
     if panicked {
-        assert_eq!((member.state(), member.applied()), before, "the write has happened");
+        assert_eq!((member.state(), member.applied()), before, "the invalid write took effect");
     }
     reason
 }
@@ -114,7 +114,7 @@ fn purged_applied_committed_and_the_end_of_the_log_stay_in_order() {
 }
 
 #[test]
-fn what_is_applied_counts_as_committed_after_a_crash_lost_the_commit_index() {
+fn applied_entries_count_as_committed_if_the_commit_index_is_lost() {
     assert_eq!(outcome(None, |member| member.truncate_after(Some(at(2, 1)), done())), None);
     assert!(outcome(None, |member| member.truncate_after(Some(at(2, 0)), done())).is_some());
 }
@@ -129,7 +129,7 @@ fn a_failed_log_is_not_reported_as_a_violation() {
 }
 
 #[test]
-fn a_former_leader_restarts_between_the_installation_of_a_snapshot_and_the_purge() {
+fn a_former_leader_restarts_between_snapshot_install_and_purge() {
     let directory = tempfile::tempdir().unwrap();
     let log = new_log(&directory.path().join("log"), 1, [1].into());
     vote(&log, 6, 2, true);

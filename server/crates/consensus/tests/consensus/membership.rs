@@ -9,7 +9,7 @@ use metastore_consensus::{ChangeError, ConsensusOptions, MembershipChange, ReadI
 use super::cluster::{Cluster, ECHO, TIMEOUT, eventually, test_options, with_timeout};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_of_one_grows_to_three_by_learners() {
+async fn a_single_member_grows_to_three_by_promoting_learners() {
     let mut cluster = Cluster::of(1, test_options()).await;
     cluster.propose_many(100).await;
     for member in [2, 3] {
@@ -56,7 +56,7 @@ async fn invalid_changes_are_rejected_with_a_reason() {
     }
     cluster.start(2);
     cluster.change(1, AddLearner(2)).await.unwrap();
-    eventually("the learner hears of the leader", || {
+    eventually("the learner discovers the leader", || {
         (cluster.consensus(2).leader() == Some(1)).then_some(())
     })
     .await;
@@ -106,7 +106,7 @@ async fn a_removed_learner_is_notified() {
     let mut cluster = Cluster::of(1, test_options()).await;
     cluster.start(2);
     cluster.change(1, MembershipChange::AddLearner(2)).await.unwrap();
-    eventually("the learner hears of the leader", || {
+    eventually("the learner discovers the leader", || {
         (cluster.consensus(2).leader() == Some(1)).then_some(())
     })
     .await;
@@ -130,8 +130,9 @@ async fn a_leader_that_removes_itself_steps_down() {
     );
     let others: Vec<u64> = (1..=3).filter(|member| *member != leader).collect();
     let next = eventually("the others have a leader", || {
-        let named = cluster.consensus(others[0]).leader()?;
-        (named != leader && cluster.consensus(others[1]).leader() == Some(named)).then_some(named)
+        let reported = cluster.consensus(others[0]).leader()?;
+        (reported != leader && cluster.consensus(others[1]).leader() == Some(reported))
+            .then_some(reported)
     })
     .await;
     with_timeout("a proposal", cluster.consensus(next).propose(Bytes::from_static(b"on")))
@@ -188,8 +189,8 @@ async fn a_sole_voter_serves_no_read_older_than_its_learner() {
     let (consensus, toy) = (cluster.consensus(1), &cluster.member(1).toy);
     toy.is_blocked.store(true, Ordering::Relaxed);
     let writing = consensus.clone();
-    let writing = tokio::spawn(async move { writing.propose("shown".into()).await });
-    let shown = eventually("the learner has applied it", || {
+    let writing = tokio::spawn(async move { writing.propose("visible".into()).await });
+    let visible = eventually("the learner has applied it", || {
         let learner = cluster.member(2);
         let applied = learner.consensus.status().applied;
         applied.filter(|_| applied > consensus.status().applied)
@@ -197,6 +198,6 @@ async fn a_sole_voter_serves_no_read_older_than_its_learner() {
     .await;
     let read = with_timeout("a read", consensus.read_index()).await.unwrap();
     toy.is_blocked.store(false, Ordering::Relaxed);
-    assert!(read.index >= Some(shown), "{read:?}");
+    assert!(read.index >= Some(visible), "{read:?}");
     writing.await.unwrap().unwrap();
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use metastore_consensus::{
     BoxedStream, Connector, Consensus, ConsensusOptions, Listener, Negotiation, PEER_MAGIC,
-    PeerAddress, form_cluster,
+    PeerAddress, bootstrap_cluster,
 };
 use metastore_proto::peer::{Channel, Hello};
 use metastore_raft_log::{LogIdentity, LogOptions, RaftLog, RealDisk};
@@ -51,7 +51,7 @@ async fn forward(
         // The channel is the last field of a `Hello`.
         let append = Hello { channel: Channel::Append.into(), ..Hello::default() }.encode_to_vec();
         while let Some((at, bytes)) = receiver.recv().await {
-            if is_append && *pipes.no_appends.lock() == Some(sender_id) {
+            if is_append && *pipes.appends_blocked.lock() == Some(sender_id) {
                 continue;
             }
             is_append |= bytes.ends_with(&append);
@@ -63,7 +63,7 @@ async fn forward(
                 tokio::time::sleep_until(until).await;
             }
             if *pipes.inbound_blocked.lock() == Some(member)
-                || *pipes.cut.lock() == Some((sender_id, member))
+                || *pipes.one_way_partition.lock() == Some((sender_id, member))
             {
                 continue;
             }
@@ -91,9 +91,9 @@ struct Pipes {
     /// A member that can connect, but receives nothing after the handshake.
     only_handshakes: Mutex<Option<u64>>,
     /// A one-way partition from the first member to the second.
-    cut: Mutex<Option<(u64, u64)>>,
+    one_way_partition: Mutex<Option<(u64, u64)>>,
     /// A member whose append connections carry nothing after the handshake.
-    no_appends: Mutex<Option<u64>>,
+    appends_blocked: Mutex<Option<u64>>,
     /// Whether new connections get no response.
     established_only: AtomicBool,
     /// By member: inbound bytes per second, and when the link is next free. Unlimited if absent.
@@ -130,7 +130,7 @@ struct PipeConnector(Arc<Pipes>, u64);
 impl Connector for PipeConnector {
     fn connect(&self, address: PeerAddress) -> BoxFuture<'static, io::Result<BoxedStream>> {
         let PeerAddress::Tcp { port, .. } = address else {
-            panic!("members have ports here");
+            panic!("the simulated network uses only TCP addresses");
         };
         let (pipes, member) = (self.0.clone(), self.1);
         Box::pin(async move {
@@ -145,13 +145,13 @@ impl Connector for PipeConnector {
             let (near, near_end) = duplex(64 * 1024);
             let (far, far_end) = duplex(64 * 1024);
             listener.send(far).map_err(|_| refused())?;
-            let carrying = pipes.clone();
+            let network = pipes.clone();
             let copying = tokio::spawn(async move {
                 let (near_reads, near_writes) = split(near_end);
                 let (far_reads, far_writes) = split(far_end);
                 tokio::join!(
-                    forward(carrying.clone(), (member, port.into()), near_reads, far_writes),
-                    forward(carrying, (port.into(), member), far_reads, near_writes)
+                    forward(network.clone(), (member, port.into()), near_reads, far_writes),
+                    forward(network, (port.into(), member), far_reads, near_writes)
                 );
             });
             pipes.connections.lock().push((port, copying.abort_handle()));
@@ -197,7 +197,7 @@ async fn start(
     let log =
         RaftLog::open_inline(Arc::new(RealDisk), &directory.join("log"), identity, log_options)
             .unwrap();
-    form_cluster(&log, member, [1, 2, 3].into()).unwrap();
+    bootstrap_cluster(&log, member, [1, 2, 3].into()).unwrap();
     let toy = Arc::new(Toy::open(&directory.join("toy")));
     let options =
         ConsensusOptions { member_id: member, random_seed: Some(seed), ..options.clone() };
@@ -245,14 +245,14 @@ async fn agreed_leader(members: &BTreeMap<u64, (Consensus, Arc<Toy>)>) -> u64 {
     eventually("a leader", || {
         let leader = members[&1].0.leader()?;
         let mut all = members.values();
-        all.all(|(one, _)| one.leader() == Some(leader)).then_some(leader)
+        all.all(|(node, _)| node.leader() == Some(leader)).then_some(leader)
     })
     .await
 }
 
 /// Asserts that three members with this latency keep their leader for 20 seconds, and that each write and linearizable
 /// read takes little more than a round trip.
-async fn assert_steady(latency: Duration, heartbeat: Duration, election: Duration) {
+async fn assert_stable_leader(latency: Duration, heartbeat: Duration, election: Duration) {
     let seed = metastore_mutations::seed();
     let directory = tempfile::tempdir().unwrap();
     let pipes = Arc::new(Pipes { latency, ..Pipes::default() });
@@ -285,7 +285,7 @@ async fn assert_steady(latency: Duration, heartbeat: Duration, election: Duratio
         slowest[1] = slowest[1].max(started.elapsed());
         tokio::time::sleep(Duration::from_millis(70)).await;
     }
-    assert_eq!(consensus.status().term, term, "another leader; random_seed = {seed}");
+    assert_eq!(consensus.status().term, term, "the leader changed; random_seed = {seed}");
     assert!(
         slowest.iter().all(|time| *time <= limit),
         "a write and a read took up to {slowest:?}, not {limit:?}; random_seed = {seed}"
@@ -294,18 +294,18 @@ async fn assert_steady(latency: Duration, heartbeat: Duration, election: Duratio
 
 /// Default timers, with cross-region and intercontinental latencies.
 #[tokio::test(start_paused = true)]
-async fn members_far_from_each_other_keep_their_leader() {
+async fn the_leader_is_stable_on_high_latency_links() {
     for round_trip in [120, 300] {
         let latency = Duration::from_millis(round_trip) / 2;
-        assert_steady(latency, Duration::from_millis(100), Duration::from_secs(1)).await;
+        assert_stable_leader(latency, Duration::from_millis(100), Duration::from_secs(1)).await;
     }
 }
 
 /// As etcd's guide recommends for a round trip of 300 ms.
 #[tokio::test(start_paused = true)]
-async fn timers_that_fit_the_round_trip_keep_the_leader() {
+async fn the_leader_is_stable_with_timers_tuned_to_the_round_trip() {
     let latency = Duration::from_millis(150);
-    assert_steady(latency, Duration::from_millis(300), Duration::from_secs(3)).await;
+    assert_stable_leader(latency, Duration::from_millis(300), Duration::from_secs(3)).await;
 }
 
 /// Without writes, only heartbeats renew the lease, and their responses are slow, as on a satellite link or with
@@ -345,7 +345,7 @@ async fn a_distant_leader_accepts_writes_after_being_idle() {
             let now = consensus.status().term.0;
             assert!(
                 [0, now].contains(&term),
-                "another leader; round trip {round_trip:?}, random_seed = {seed}"
+                "the leader changed; round trip {round_trip:?}, random_seed = {seed}"
             );
             term = now;
             tokio::time::sleep(Duration::from_secs(3)).await;
@@ -384,7 +384,7 @@ async fn outage(seed: u64, is_refusing: bool, latency: Duration) -> Duration {
     let contact = Instant::now();
     let (dead, _) = members.remove(&leader).unwrap();
     dead.shutdown().await;
-    let survivors: Vec<Consensus> = members.values().map(|(one, _)| one.clone()).collect();
+    let survivors: Vec<Consensus> = members.values().map(|(node, _)| node.clone()).collect();
     eventually("another leader", || {
         let mut leaders = survivors.iter().map(Consensus::leader);
         let first = leaders.next()??;
@@ -438,7 +438,7 @@ async fn a_crashed_leader_is_replaced_immediately() {
 
 /// The leader's connections close one at a time, as with stalled follower disks, and its address has no listener.
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_still_has_a_connection_stays() {
+async fn a_leader_with_an_open_connection_is_not_replaced() {
     let seed = metastore_mutations::seed();
     let directory = tempfile::tempdir().unwrap();
     let (pipes, network) = (Arc::<Pipes>::default(), Arc::default());
@@ -482,7 +482,7 @@ async fn a_pause_below_the_election_timeout_causes_no_election() {
         tokio::time::sleep(Duration::from_secs(3)).await;
         consensus.propose("more".into()).await.unwrap();
     }
-    assert_eq!(consensus.status().term, term, "another leader; random_seed = {seed}");
+    assert_eq!(consensus.status().term, term, "the leader changed; random_seed = {seed}");
 }
 
 /// A leader that can send but not receive is replaced by a follower.
@@ -513,7 +513,7 @@ async fn a_leader_that_connects_but_gets_no_responses_is_replaced() {
     let directory = tempfile::tempdir().unwrap();
     let pipes = Arc::<Pipes>::default();
     let options = ConsensusOptions::new(CLUSTER, 0);
-    let (members, leader) = start_settled(directory.path(), &pipes, &options, 1).await;
+    let (members, leader) = start_with_leader(directory.path(), &pipes, &options, 1).await;
     *pipes.only_handshakes.lock() = Some(leader);
     let (follower, _) = &members[&(leader % 3 + 1)];
     eventually("another leader", || follower.leader().filter(|next| *next != leader)).await;
@@ -525,8 +525,8 @@ async fn a_leader_without_append_connections_steps_down() {
     let directory = tempfile::tempdir().unwrap();
     let pipes = Arc::<Pipes>::default();
     let options = ConsensusOptions::new(CLUSTER, 0);
-    let (members, leader) = start_settled(directory.path(), &pipes, &options, 1).await;
-    *pipes.no_appends.lock() = Some(leader);
+    let (members, leader) = start_with_leader(directory.path(), &pipes, &options, 1).await;
+    *pipes.appends_blocked.lock() = Some(leader);
     let (former, _) = &members[&leader];
     let next = eventually("another leader", || former.leader().filter(|next| *next != leader));
     members[&next.await].0.propose("second".into()).await.unwrap();
@@ -534,7 +534,7 @@ async fn a_leader_without_append_connections_steps_down() {
 
 /// With one heartbeat in flight at a time, the last confirmation would be up to two round trips old.
 #[tokio::test(start_paused = true)]
-async fn an_idle_leader_far_from_the_others_never_reports_a_lost_quorum() {
+async fn an_idle_leader_on_a_high_latency_link_never_reports_quorum_loss() {
     let directory = tempfile::tempdir().unwrap();
     let pipes = Arc::new(Pipes { latency: Duration::from_millis(300), ..Pipes::default() });
     let members = start_three(directory.path(), &pipes, &Arc::default(), 1).await;
@@ -549,7 +549,7 @@ async fn an_idle_leader_far_from_the_others_never_reports_a_lost_quorum() {
 }
 
 /// Starts three members, and returns them and their leader after one successful write.
-async fn start_settled(
+async fn start_with_leader(
     directory: &std::path::Path,
     pipes: &Arc<Pipes>,
     options: &ConsensusOptions,
@@ -570,7 +570,7 @@ async fn a_large_write_on_a_slow_link_is_limited_only_by_bandwidth() {
         let directory = tempfile::tempdir().unwrap();
         let pipes = Arc::<Pipes>::default();
         let options = ConsensusOptions::new(CLUSTER, 0);
-        let (members, leader) = start_settled(directory.path(), &pipes, &options, seed).await;
+        let (members, leader) = start_with_leader(directory.path(), &pipes, &options, seed).await;
         for member in 1..=3 {
             pipes.limit_bandwidth(member, bytes_per_second);
         }
@@ -596,7 +596,7 @@ async fn a_small_call_does_not_wait_for_large_ones() {
     let directory = tempfile::tempdir().unwrap();
     let pipes = Arc::<Pipes>::default();
     let options = ConsensusOptions::new(CLUSTER, 0);
-    let (members, leader) = start_settled(directory.path(), &pipes, &options, seed).await;
+    let (members, leader) = start_with_leader(directory.path(), &pipes, &options, seed).await;
     let (follower, _) = &members[&(leader % 3 + 1)];
     let limit = Duration::from_secs(60);
     let call = |bytes| follower.call_peer(leader, ECHO, vec![7; bytes].into(), limit);
@@ -612,7 +612,7 @@ async fn a_small_call_does_not_wait_for_large_ones() {
     };
     let (large_calls, elapsed) = tokio::join!(large_calls, small_call);
     assert!(large_calls.iter().all(Result::is_ok), "{large_calls:?}");
-    assert!(started.elapsed() > Duration::from_secs(9), "they take long");
+    assert!(started.elapsed() > Duration::from_secs(9), "the large calls finished too soon");
     assert!(elapsed < Duration::from_millis(100), "it took {elapsed:?}");
 }
 
@@ -638,22 +638,22 @@ async fn a_member_that_needs_a_snapshot_gets_one_while_clients_write() {
         snapshot_catchup_entries: 10,
         ..ConsensusOptions::new(CLUSTER, 0)
     };
-    let (members, leader) = start_settled(directory.path(), &pipes, &options, seed).await;
+    let (members, leader) = start_with_leader(directory.path(), &pipes, &options, seed).await;
     let (consensus, _) = &members[&leader];
-    let behind = leader % 3 + 1;
-    let (late, toy) = &members[&behind];
-    *pipes.inbound_blocked.lock() = Some(behind);
+    let lagging_id = leader % 3 + 1;
+    let (lagging, toy) = &members[&lagging_id];
+    *pipes.inbound_blocked.lock() = Some(lagging_id);
     let writing = write_continuously(consensus);
-    let missed = late.applied_index().0;
-    eventually("what the member needs is no longer in the log", || {
+    let missed = lagging.applied_index().0;
+    eventually("the follower's next entry is purged", || {
         consensus.log_state().purged.filter(|purged| purged.index > missed)
     })
     .await;
-    pipes.limit_bandwidth(behind, 200_000);
+    pipes.limit_bandwidth(lagging_id, 200_000);
     *pipes.inbound_blocked.lock() = None;
     eventually("the member keeps up", || {
         let installed = toy.installed.load(Ordering::Relaxed) > 0;
-        (installed && late.applied_index().0 + 20 > consensus.applied_index().0).then_some(())
+        (installed && lagging.applied_index().0 + 20 > consensus.applied_index().0).then_some(())
     })
     .await;
     tokio::time::sleep(Duration::from_secs(10)).await;
@@ -671,15 +671,19 @@ async fn a_snapshot_needs_no_new_connection() {
         snapshot_catchup_entries: 10,
         ..ConsensusOptions::new(CLUSTER, 0)
     };
-    let (members, leader) = start_settled(directory.path(), &pipes, &options, 1).await;
-    let (behind, next) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-    let (late, toy) = &members[&behind];
+    let (members, leader) = start_with_leader(directory.path(), &pipes, &options, 1).await;
+    let (lagging_id, next) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let (lagging, toy) = &members[&lagging_id];
     tokio::time::sleep(Duration::from_secs(1)).await;
     pipes.established_only.store(true, Ordering::Relaxed);
-    *pipes.cut.lock() = Some((leader, behind));
+    *pipes.one_way_partition.lock() = Some((leader, lagging_id));
     let writing = write_continuously(&members[&leader].0);
-    eventually("what the member needs is no longer in the log", || {
-        members[&next].0.log_state().purged.filter(|purged| purged.index > late.applied_index().0)
+    eventually("the follower's next entry is purged", || {
+        members[&next]
+            .0
+            .log_state()
+            .purged
+            .filter(|purged| purged.index > lagging.applied_index().0)
     })
     .await;
     writing.abort();
@@ -698,21 +702,21 @@ async fn a_stalled_snapshot_does_not_block_the_next_one() {
         snapshot_catchup_entries: 10,
         ..ConsensusOptions::new(CLUSTER, 0)
     };
-    let (members, leader) = start_settled(directory.path(), &pipes, &options, seed).await;
+    let (members, leader) = start_with_leader(directory.path(), &pipes, &options, seed).await;
     let (consensus, _) = &members[&leader];
-    let (behind, next) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-    *pipes.inbound_blocked.lock() = Some(behind);
+    let (lagging_id, next) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    *pipes.inbound_blocked.lock() = Some(lagging_id);
     let writing = write_continuously(consensus);
-    let missed = members[&behind].0.applied_index().0;
-    eventually("what the member needs is no longer in the log", || {
+    let missed = members[&lagging_id].0.applied_index().0;
+    eventually("the follower's next entry is purged", || {
         consensus.log_state().purged.filter(|purged| purged.index > missed)
     })
     .await;
     writing.abort();
-    pipes.limit_bandwidth(behind, 1_000);
+    pipes.limit_bandwidth(lagging_id, 1_000);
     *pipes.inbound_blocked.lock() = None;
     eventually("the member receives a snapshot", || {
-        let counters = members[&behind].0.counters();
+        let counters = members[&lagging_id].0.counters();
         let from_leader = counters.peers.get(&leader)?;
         (from_leader.snapshots_received.in_flight > 0).then_some(())
     })
@@ -725,8 +729,8 @@ async fn a_stalled_snapshot_does_not_block_the_next_one() {
     while consensus.propose("after".into()).await.is_err() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    let held_up = lost.elapsed();
-    assert!(held_up < Duration::from_secs(10), "{held_up:?}; random_seed = {seed}");
+    let write_stall = lost.elapsed();
+    assert!(write_stall < Duration::from_secs(10), "{write_stall:?}; random_seed = {seed}");
 }
 
 /// A live but very slow follower must not fill the leader's disk.
@@ -738,7 +742,7 @@ async fn the_log_does_not_grow_for_a_follower_that_never_catches_up() {
     let pipes = Arc::<Pipes>::default();
     let options =
         ConsensusOptions { log_bytes_max: LOG_BYTES_MAX, ..ConsensusOptions::new(CLUSTER, 0) };
-    let (members, leader) = start_settled(directory.path(), &pipes, &options, seed).await;
+    let (members, leader) = start_with_leader(directory.path(), &pipes, &options, seed).await;
     let (consensus, _) = &members[&leader];
     pipes.limit_bandwidth(leader % 3 + 1, 5_000);
     let log = directory.path().join(leader.to_string()).join("log");
@@ -757,12 +761,12 @@ async fn the_log_does_not_grow_for_a_follower_that_never_catches_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_transfer_that_fails_does_not_hold_up_writes() {
+async fn writes_resume_immediately_after_a_failed_transfer() {
     let seed = metastore_mutations::seed();
     let directory = tempfile::tempdir().unwrap();
     let pipes = Arc::<Pipes>::default();
     let options = ConsensusOptions::new(CLUSTER, 0);
-    let (members, leader) = start_settled(directory.path(), &pipes, &options, seed).await;
+    let (members, leader) = start_with_leader(directory.path(), &pipes, &options, seed).await;
     let (consensus, _) = &members[&leader];
     let target = leader % 3 + 1;
     *pipes.inbound_blocked.lock() = Some(target);
@@ -773,8 +777,8 @@ async fn a_transfer_that_fails_does_not_hold_up_writes() {
     while consensus.propose("after".into()).await.is_err() {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    let held_up = failed.elapsed();
-    assert!(held_up < Duration::from_millis(100), "{held_up:?}; random_seed = {seed}");
+    let write_stall = failed.elapsed();
+    assert!(write_stall < Duration::from_millis(100), "{write_stall:?}; random_seed = {seed}");
 }
 
 /// A firewall rejects one follower's outgoing connections and closes its incoming ones. The leader reconnects.
@@ -784,7 +788,7 @@ async fn a_false_leader_loss_does_not_shorten_the_election_timeout() {
     let directory = tempfile::tempdir().unwrap();
     let pipes = Arc::<Pipes>::default();
     let options = ConsensusOptions::new(CLUSTER, 0);
-    let (members, leader) = start_settled(directory.path(), &pipes, &options, seed).await;
+    let (members, leader) = start_with_leader(directory.path(), &pipes, &options, seed).await;
     let (consensus, _) = &members[&leader];
     let term = consensus.status().term;
     let follower = leader % 3 + 1;
@@ -818,7 +822,7 @@ async fn followers_apply_and_read_without_waiting_for_a_heartbeat() {
         members.into_iter().map(|(id, (consensus, _))| (id, consensus)).collect();
     let leader = eventually("a leader", || {
         let leader = members[&1].leader()?;
-        members.values().all(|one| one.leader() == Some(leader)).then_some(leader)
+        members.values().all(|node| node.leader() == Some(leader)).then_some(leader)
     })
     .await;
     let mut slowest = [Duration::ZERO; 3];

@@ -15,7 +15,7 @@ fn options() -> ConsensusOptions {
 }
 
 /// Proposes until the leader's log has been purged.
-async fn outgrow_the_log(cluster: &Cluster) {
+async fn propose_until_purged(cluster: &Cluster) {
     let leader = cluster.leader().await;
     for _ in 0..4 {
         let before = cluster.consensus(leader).counters().snapshots_built;
@@ -32,7 +32,7 @@ async fn outgrow_the_log(cluster: &Cluster) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restart_begins_at_the_snapshot() {
     let mut cluster = Cluster::of(1, options()).await;
-    outgrow_the_log(&cluster).await;
+    propose_until_purged(&cluster).await;
     let before = cluster.read(1).await;
     cluster.stop(1).await;
     cluster.start(1);
@@ -87,7 +87,7 @@ async fn a_follower_behind_the_purged_log_gets_a_snapshot() {
     let follower = leader % 3 + 1;
     cluster.propose_many(5).await;
     cluster.stop(follower).await;
-    outgrow_the_log(&cluster).await;
+    propose_until_purged(&cluster).await;
     cluster.start(follower);
     cluster.converge().await;
     assert!(cluster.member(follower).toy.installed.load(Ordering::Relaxed) >= 1);
@@ -104,7 +104,7 @@ async fn a_follower_behind_the_purged_log_gets_a_snapshot() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_learner_begins_with_a_snapshot() {
     let mut cluster = Cluster::of(1, options()).await;
-    outgrow_the_log(&cluster).await;
+    propose_until_purged(&cluster).await;
     cluster.start(2);
     cluster.change(1, MembershipChange::AddLearner(2)).await.unwrap();
     cluster.propose("more").await;
@@ -129,10 +129,10 @@ async fn add_by_snapshot(cluster: &Cluster, leader: u64, added: u64) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_whose_snapshot_predates_its_log_builds_a_new_one() {
     let mut cluster = Cluster::of(1, options()).await;
-    outgrow_the_log(&cluster).await;
+    propose_until_purged(&cluster).await;
     cluster.start(2);
-    let forgets = &cluster.member(2).toy.forgets_installed;
-    forgets.store(true, Ordering::Relaxed);
+    let discards = &cluster.member(2).toy.discards_installed;
+    discards.store(true, Ordering::Relaxed);
     add_by_snapshot(&cluster, 1, 2).await;
     assert_eq!(cluster.member(2).toy.current_snapshot(), None);
 
@@ -146,7 +146,7 @@ async fn a_leader_whose_snapshot_predates_its_log_builds_a_new_one() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_gap_between_store_and_log_is_rejected() {
     let mut cluster = Cluster::of(1, options()).await;
-    outgrow_the_log(&cluster).await;
+    propose_until_purged(&cluster).await;
     cluster.stop(1).await;
     let store = cluster.directory.path().join("1/toy");
     std::fs::remove_dir_all(store).unwrap();
@@ -156,7 +156,7 @@ async fn a_gap_between_store_and_log_is_rejected() {
 
 /// The kernel must not time out the connection before the sender does.
 #[tokio::test]
-async fn a_connection_outlives_a_receiver_that_reads_nothing_for_a_while() {
+async fn a_connection_survives_a_stalled_receiver() {
     const STALL: Duration = Duration::from_secs(15);
     const BYTES: usize = 64 << 20;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -166,7 +166,7 @@ async fn a_connection_outlives_a_receiver_that_reads_nothing_for_a_while() {
     let (mut receiver, _) = listener.accept().await.unwrap();
     let sending = tokio::spawn(async move { sender.write_all(&vec![7; BYTES]).await });
     tokio::time::sleep(STALL).await;
-    assert!(!sending.is_finished(), "more than the kernel takes");
+    assert!(!sending.is_finished(), "the data must exceed the socket buffers");
     let mut sink = tokio::io::sink();
     let received = tokio::io::copy(&mut receiver, &mut sink).await.unwrap();
     assert_eq!(received, BYTES as u64);

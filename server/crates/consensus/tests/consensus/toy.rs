@@ -28,7 +28,7 @@ pub struct Toy {
     next_directory: AtomicU64,
     pub installed: AtomicU64,
     /// Whether to discard installed snapshots, as an earlier version did.
-    pub forgets_installed: AtomicBool,
+    pub discards_installed: AtomicBool,
     /// Whether gaps between applied indexes are allowed.
     pub gaps_allowed: AtomicBool,
     /// Whether applying is blocked.
@@ -54,7 +54,7 @@ impl Toy {
             snapshot: Mutex::default(),
             next_directory: AtomicU64::new(rand::random::<u32>().into()),
             installed: AtomicU64::new(0),
-            forgets_installed: AtomicBool::new(false),
+            discards_installed: AtomicBool::new(false),
             gaps_allowed: AtomicBool::new(false),
             is_blocked: AtomicBool::new(false),
             largest_chunk: AtomicU64::new(0),
@@ -94,7 +94,7 @@ impl Toy {
         directory: &Path,
         applied: AppliedState,
     ) -> Result<(), StateMachineError> {
-        let name = directory.file_name().expect("made here").to_str().expect("made here");
+        let name = directory.file_name().unwrap().to_str().unwrap();
         let stopped = self.stopped.lock();
         if *stopped {
             return Err(failed("the member has stopped"));
@@ -125,21 +125,21 @@ fn write_state(directory: &Path, state: &State) -> Result<(), StateMachineError>
     }
     fs::write(directory.join("state"), file).map_err(failed)?;
     // Add a file that spans several chunks, and an empty one.
-    fs::write(directory.join("ballast"), vec![7_u8; 1_200_000]).map_err(failed)?;
+    fs::write(directory.join("padding"), vec![7_u8; 1_200_000]).map_err(failed)?;
     fs::write(directory.join("empty"), b"").map_err(failed)
 }
 
 fn read_state(directory: &Path) -> Result<State, StateMachineError> {
     let mut file = Bytes::from(fs::read(directory.join("state")).map_err(failed)?);
-    if fs::read(directory.join("ballast")).map_err(failed)? != vec![7_u8; 1_200_000] {
-        return Err(failed("the ballast was damaged"));
+    if fs::read(directory.join("padding")).map_err(failed)? != vec![7_u8; 1_200_000] {
+        return Err(failed("the padding was damaged"));
     }
     let mut read = || {
         let length = file.try_get_u64().map_err(failed)? as usize;
         if length <= file.len() {
             Ok(file.split_to(length))
         } else {
-            Err(failed("a part is cut off"))
+            Err(failed("the snapshot is truncated"))
         }
     };
     let mut position = read()?;
@@ -189,7 +189,8 @@ impl StateMachine for Toy {
                     state.commands.push(command);
                 }
                 EntryPayload::Membership(command) => {
-                    state.applied.membership = memberships.next().expect("one for each");
+                    state.applied.membership =
+                        memberships.next().expect("one membership per entry");
                     if let Some(id) = command.strip_prefix(b"remove ") {
                         let id = std::str::from_utf8(id).expect("a number");
                         state.removed.insert(id.parse().expect("a number"));
@@ -228,12 +229,12 @@ impl StateMachine for Toy {
         applied: AppliedState,
     ) -> Result<(), StateMachineError> {
         let state = read_state(directory)?;
-        assert_eq!(state.applied, applied, "the snapshot is what it says");
+        assert_eq!(state.applied, applied, "the snapshot matches its metadata");
         // Move it, because the transport deletes the incoming directory.
         let retained = self.fresh_directory()?;
         fs::remove_dir(&retained).map_err(failed)?;
         fs::rename(directory, &retained).map_err(failed)?;
-        if !self.forgets_installed.load(Ordering::Relaxed) {
+        if !self.discards_installed.load(Ordering::Relaxed) {
             self.make_current(&retained, applied)?;
         }
         *self.state.lock() = state;

@@ -25,7 +25,7 @@ use http::{header, request};
 use http_body_util::{BodyExt, Full, StreamBody};
 use metastore_grpc::connection::ClientAddress;
 use metastore_grpc::frame::{PLAIN, framed};
-use metastore_grpc::in_process::{Callee, Caller, Responses, streamed};
+use metastore_grpc::in_process::{Caller, LocalService, Responses, streamed};
 use metastore_grpc::{CallType, RequestBody, ResponseBody};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tonic::{Code, Status};
@@ -56,8 +56,8 @@ const ONE_CHUNK_BYTES_MAX: usize = 2048;
 ///
 /// ```no_run
 /// # use metastore_gateway::{Limits, json::Gateway};
-/// # use metastore_grpc::{RequestBody, in_process::Callee};
-/// # async fn example(services: impl Callee, limits: Limits, request: http::Request<RequestBody>) {
+/// # use metastore_grpc::{RequestBody, in_process::LocalService};
+/// # async fn example(services: impl LocalService, limits: Limits, request: http::Request<RequestBody>) {
 /// let response = Gateway::new(services, limits, 100).call(request).await;
 /// # }
 /// ```
@@ -70,7 +70,7 @@ pub struct Gateway<S> {
     streams: Arc<Semaphore>,
 }
 
-impl<S: Callee> Gateway<S> {
+impl<S: LocalService> Gateway<S> {
     /// Creates a gateway to `services` with at most `streams_max` concurrent calls.
     pub fn new(services: S, limits: Limits, streams_max: usize) -> Self {
         Self { services, limits, streams: Arc::new(Semaphore::new(streams_max)) }
@@ -102,14 +102,14 @@ impl<S: Callee> Gateway<S> {
         let route = match find_route(&parts) {
             Ok(route) => route,
             Err(status) => {
-                body.discard_announced().await;
+                body.drain_if_small().await;
                 return Err(status);
             }
         };
         let deadline_exceeded = || Status::deadline_exceeded("context deadline exceeded");
         let deadline = timeout(&parts.headers)?;
         if deadline.is_some_and(|limit| limit < TIMEOUT_MIN) {
-            body.discard_announced().await;
+            body.drain_if_small().await;
             return Err(deadline_exceeded());
         }
         let call = self.run(route, &parts, body);
@@ -134,17 +134,17 @@ impl<S: Callee> Gateway<S> {
         }
         let caller = Caller::new(self.services.clone(), metadata(&parts.headers), extensions);
         if route.rpc.call_type() == CallType::BidiStream {
-            let stream = self.stream().await;
-            let (requests, malformed) = self.messages(route, body);
+            let permit = self.acquire_permit().await;
+            let (requests, decode_error) = self.messages(route, body);
             let responses = caller.call(route.rpc.path(), streamed(requests)).await;
-            return Ok(lines(route, responses, Some(malformed), stream).await);
+            return Ok(stream_lines(route, responses, Some(decode_error), permit).await);
         }
         let message = self.read_message(route, parts, body).await?;
-        let stream = self.stream().await;
+        let permit = self.acquire_permit().await;
         let body = tonic::body::Body::new(Full::new(framed(PLAIN, &message)));
         let mut responses = caller.call(route.rpc.path(), body).await;
         if route.rpc.call_type() == CallType::ServerStream {
-            return Ok(lines(route, responses, None, stream).await);
+            return Ok(stream_lines(route, responses, None, permit).await);
         }
         let mut json = String::new();
         let result = responses.single_message().await?;
@@ -154,8 +154,7 @@ impl<S: Callee> Gateway<S> {
         Ok(response)
     }
 
-    /// Waits for a permit to make a call.
-    async fn stream(&self) -> Option<OwnedSemaphorePermit> {
+    async fn acquire_permit(&self) -> Option<OwnedSemaphorePermit> {
         let streams = Arc::clone(&self.streams);
         // The semaphore is never closed.
         streams.acquire_owned().await.ok()
@@ -184,7 +183,7 @@ impl<S: Callee> Gateway<S> {
             .get(header::CONTENT_LENGTH)
             .and_then(|value| value.to_str().ok()?.parse::<usize>().ok());
         if content_length.is_some_and(|length| length > self.json_bytes_max()) {
-            body.discard().await;
+            body.drain().await;
             return Err(self.too_large(content_length.unwrap_or_default()));
         }
         let next = |buffer: &mut JsonReader| {
@@ -197,7 +196,7 @@ impl<S: Callee> Gateway<S> {
             let frame = frame.map_err(|error| Status::cancelled(error.to_string()))?;
             buffer.push(frame.data_ref().map_or(&[][..], |data| &data[..]));
             if buffer.len() > self.json_bytes_max() {
-                let length = buffer.len() + body.discard().await;
+                let length = buffer.len() + body.drain().await;
                 return Err(self.too_large(length));
             }
             if is_open_ended && let Some(message) = next(&mut buffer)? {
@@ -218,7 +217,7 @@ impl<S: Callee> Gateway<S> {
         route: &'static Route,
         mut body: RequestBody,
     ) -> (impl Stream<Item = Bytes> + Send + 'static, oneshot::Receiver<Status>) {
-        let (report, malformed) = oneshot::channel();
+        let (error_sender, decode_error) = oneshot::channel();
         let gateway = self.clone();
         let messages = async_stream::stream! {
             let mut buffer = JsonReader::default();
@@ -248,9 +247,9 @@ impl<S: Callee> Gateway<S> {
                 }
             };
             // The receiver is gone when the responses have ended.
-            let _ = report.send(failure);
+            let _ = error_sender.send(failure);
         };
-        (messages, malformed)
+        (messages, decode_error)
     }
 }
 
@@ -406,29 +405,29 @@ fn chunks(mut line: Bytes) -> impl Iterator<Item = Bytes> {
 /// Streams the responses of a call as one line each, followed by a line for an error.
 ///
 /// The HTTP status is that of the first line, so this waits for it.
-async fn lines(
+async fn stream_lines(
     route: &'static Route,
     responses: Responses,
-    malformed: Option<oneshot::Receiver<Status>>,
-    stream: Option<OwnedSemaphorePermit>,
+    decode_error: Option<oneshot::Receiver<Status>>,
+    permit: Option<OwnedSemaphorePermit>,
 ) -> Response<ResponseBody> {
-    let malformed = async move {
+    let decode_error = async move {
         // There is no error without a request stream, or if it ended cleanly.
-        match malformed {
-            Some(malformed) => malformed.await.ok(),
+        match decode_error {
+            Some(decode_error) => decode_error.await.ok(),
             None => None,
         }
     };
     let mut lines = Box::pin(async_stream::stream! {
         // Holds the permit until the last line is sent or the client disconnects.
-        let _stream = stream;
-        let malformed = malformed.fuse();
-        tokio::pin!(malformed);
+        let _permit = permit;
+        let decode_error = decode_error.fuse();
+        tokio::pin!(decode_error);
         let mut responses = responses;
         loop {
             let result = tokio::select! {
                 biased;
-                Some(status) = &mut malformed, if !malformed.is_terminated() => Some(Err(status)),
+                Some(status) = &mut decode_error, if !decode_error.is_terminated() => Some(Err(status)),
                 result = responses.next() => result,
             };
             match result.map(|result| result.and_then(|message| result_line(route, message))) {
@@ -439,8 +438,8 @@ async fn lines(
                 }
                 None => {
                     // The service ends when its request stream does, so a decoding error is known by now.
-                    if !malformed.is_terminated()
-                        && let Some(Some(status)) = malformed.now_or_never()
+                    if !decode_error.is_terminated()
+                        && let Some(Some(status)) = decode_error.now_or_never()
                     {
                         yield Err(status);
                     }
@@ -474,5 +473,5 @@ async fn lines(
 /// Checks that a body for the route with this index is rejected or round-trips.
 #[cfg(feature = "fuzzing")]
 pub fn fuzz_json(route: usize, body: &[u8]) {
-    transcode::assert_round_trips(routes::numbered_input(route), body);
+    transcode::assert_round_trips(routes::nth_request_type(route), body);
 }

@@ -37,7 +37,7 @@ pub fn find(path: &str) -> Option<&'static Route> {
 
 /// Returns the request type of the path with this index, modulo the number of paths.
 #[cfg(feature = "fuzzing")]
-pub fn numbered_input(number: usize) -> &'static MessageDescriptor {
+pub fn nth_request_type(number: usize) -> &'static MessageDescriptor {
     let mut paths = rpc::ALL.iter().flat_map(|rpc| rpc.json_paths()).cycle();
     let path = paths.nth(number).expect("the gateway has paths");
     &find(path).expect("every path has a route").input

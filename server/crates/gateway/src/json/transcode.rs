@@ -96,9 +96,6 @@ impl JsonReader {
     }
 
     /// Checks that a body ended after a whole value.
-    ///
-    /// # Errors
-    /// The body ended inside a value.
     pub(super) fn check_end(&self) -> Result<(), String> {
         if self.bytes.iter().all(u8::is_ascii_whitespace) {
             Ok(())
@@ -125,7 +122,7 @@ pub fn decode(
 /// Formats an encoded message for a log, with protobuf's JSON names. Secrets and stored values are redacted.
 ///
 /// # Errors
-/// If the bytes are not a message of this type.
+/// [`prost::DecodeError`] if the bytes are not a message of this type. Do not log them raw: they may hold secrets.
 pub fn decode_for_log(
     message: Bytes,
     descriptor: &MessageDescriptor,
@@ -475,11 +472,11 @@ mod tests {
             r#""text""#,
         ];
         let descriptor = message("etcdserverpb.RangeRequest");
-        let read = |pieces: &mut dyn Iterator<Item = &[u8]>| {
+        let read = |parts: &mut dyn Iterator<Item = &[u8]>| {
             let mut body = JsonReader::default();
             let mut messages = Vec::new();
-            for piece in pieces {
-                body.push(piece);
+            for part in parts {
+                body.push(part);
                 while let Some(message) = body.next_message(&descriptor)? {
                     messages.push(message);
                 }

@@ -9,7 +9,7 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header
 use http_body_util::BodyExt;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
-use metastore_grpc::in_process::{Callee, streamed};
+use metastore_grpc::in_process::{LocalService, streamed};
 use metastore_grpc::{RequestBody, ResponseBody};
 use sha1::{Digest, Sha1};
 use tokio::sync::mpsc;
@@ -20,7 +20,7 @@ use tokio_tungstenite::tungstenite::protocol::{Message, Role, WebSocketConfig};
 use super::Gateway;
 
 /// The RFC 6455 GUID that is appended to the key to compute `Sec-WebSocket-Accept`.
-const KEY_SUFFIX: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
+const WEBSOCKET_GUID: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 /// Capacity of the queue of client messages. When it is full, the client gets backpressure.
 const MESSAGE_QUEUE_CAPACITY: usize = 16;
 /// The cookie that may hold a token.
@@ -56,7 +56,7 @@ fn rejected(status: StatusCode, text: &'static str) -> Response<ResponseBody> {
 }
 
 /// Accepts the websocket and serves it in the background.
-pub fn upgrade<S: Callee>(
+pub fn upgrade<S: LocalService>(
     gateway: Gateway<S>,
     mut request: Request<RequestBody>,
 ) -> Response<ResponseBody> {
@@ -73,7 +73,7 @@ pub fn upgrade<S: Callee>(
     let Some(key) = key else {
         return rejected(StatusCode::BAD_REQUEST, "Bad Request\n");
     };
-    let accept = Sha1::new().chain_update(key.as_bytes()).chain_update(KEY_SUFFIX).finalize();
+    let accept = Sha1::new().chain_update(key.as_bytes()).chain_update(WEBSOCKET_GUID).finalize();
     let accept = STANDARD.encode(accept);
     let protocol = request
         .headers()
@@ -132,7 +132,7 @@ fn inner_request(request: &Request<RequestBody>) -> Request<()> {
 
 type Socket = WebSocketStream<TokioIo<Upgraded>>;
 
-async fn serve<S: Callee>(gateway: Gateway<S>, call: Request<()>, upgraded: Upgraded) {
+async fn serve<S: LocalService>(gateway: Gateway<S>, call: Request<()>, upgraded: Upgraded) {
     let limit = gateway.json_bytes_max();
     let config =
         WebSocketConfig::default().max_message_size(Some(limit)).max_frame_size(Some(limit));

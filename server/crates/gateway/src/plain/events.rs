@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Response, StatusCode, header};
 use http_body_util::StreamBody;
-use metastore_grpc::in_process::{Callee, Responses, one_message};
+use metastore_grpc::in_process::{LocalService, Responses, one_message};
 use metastore_grpc::{ResponseBody, rpc};
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::{
@@ -20,7 +20,7 @@ use tonic::Status;
 use super::list::item;
 use super::problem::Problem;
 use super::query::Query;
-use super::{Exchange, Outcome, decode_pair, set_revision};
+use super::{HandlerResult, RequestContext, decode_pair, set_revision};
 
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 /// A comment line. It follows each event, because nginx holds back the end of a chunk that does not
@@ -62,7 +62,7 @@ fn cancel_status(reason: String) -> Status {
     }
 }
 
-impl<S: Callee> Exchange<S> {
+impl<S: LocalService> RequestContext<S> {
     pub(super) async fn watch(&self, key: Bytes, range_end: Bytes, start_revision: i64) -> Watch {
         let request = WatchRequest::create(WatchCreateRequest {
             key,
@@ -89,7 +89,12 @@ impl<S: Callee> Exchange<S> {
         }
     }
 
-    pub(super) async fn events(&self, key: Bytes, range_end: Bytes, query: &Query) -> Outcome {
+    pub(super) async fn events(
+        &self,
+        key: Bytes,
+        range_end: Bytes,
+        query: &Query,
+    ) -> HandlerResult {
         let last_revision = self.last_revision(query)?;
         if let Some(last_revision) = last_revision {
             self.check_not_compacted(&key, &range_end, last_revision + 1).await?;

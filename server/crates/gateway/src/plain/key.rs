@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
-use metastore_grpc::in_process::Callee;
+use metastore_grpc::in_process::LocalService;
 use metastore_grpc::{RequestBody, ResponseBody, rpc};
 use metastore_proto::KeyValue;
 use metastore_proto::etcdserverpb::{
@@ -18,7 +18,7 @@ use tonic::Code;
 use super::conditions::{Conditions, compare_mod, entity_tag};
 use super::problem::Problem;
 use super::query::Query;
-use super::{Exchange, Outcome, decode_pair, empty, set_number, set_revision};
+use super::{HandlerResult, RequestContext, decode_pair, empty, set_number, set_revision};
 
 /// Maximum duration of a long poll. Proxies close idle connections soon after this.
 const WAIT_SECONDS_MAX: i64 = 300;
@@ -38,30 +38,29 @@ impl KeyState {
     }
 }
 
-/// The lease of a write.
 struct WriteLease {
     lease: i64,
     /// The TTL, if the lease was granted just for this write.
     granted_ttl_seconds: Option<i64>,
 }
 
-impl<S: Callee> Exchange<S> {
-    pub(super) async fn key(&self, key: Bytes, body: RequestBody) -> Outcome {
-        self.allow(&[Method::GET, Method::HEAD, Method::PUT, Method::DELETE])?;
+impl<S: LocalService> RequestContext<S> {
+    pub(super) async fn key(&self, key: Bytes, body: RequestBody) -> HandlerResult {
+        self.check_method(&[Method::GET, Method::HEAD, Method::PUT, Method::DELETE])?;
         match self.parts.method {
             Method::PUT => self.put(key, body).await,
             Method::DELETE => self.delete(key).await,
             _ if self.wants_events() => {
-                let query = Query::read(&self.parts.uri, &["since"])?;
+                let query = Query::parse(&self.parts.uri, &["since"])?;
                 self.events(key, Bytes::new(), &query).await
             }
             _ => self.get(key).await,
         }
     }
 
-    async fn get(&self, key: Bytes) -> Outcome {
-        let query = Query::read(&self.parts.uri, &["revision", "serializable", "wait"])?;
-        let conditions = Conditions::read(&self.parts.headers)?;
+    async fn get(&self, key: Bytes) -> HandlerResult {
+        let query = Query::parse(&self.parts.uri, &["revision", "serializable", "wait"])?;
+        let conditions = Conditions::parse(&self.parts.headers)?;
         let request = RangeRequest {
             key: key.clone(),
             revision: query.integer("revision", 0)?.unwrap_or(0),
@@ -155,9 +154,9 @@ impl<S: Callee> Exchange<S> {
         tokio::time::timeout(limit, changed).await.unwrap_or(Ok(()))
     }
 
-    async fn put(&self, key: Bytes, body: RequestBody) -> Outcome {
-        let query = Query::read(&self.parts.uri, &["ttl", "lease"])?;
-        let conditions = Conditions::read(&self.parts.headers)?;
+    async fn put(&self, key: Bytes, body: RequestBody) -> HandlerResult {
+        let query = Query::parse(&self.parts.uri, &["ttl", "lease"])?;
+        let conditions = Conditions::parse(&self.parts.headers)?;
         let value = self.read_body(body).await?;
         let write_lease = self.write_lease(&query).await?;
         let put =
@@ -282,9 +281,9 @@ impl<S: Callee> Exchange<S> {
         Err(precondition_failed(current.map_or(0, |pair| pair.mod_revision)))
     }
 
-    async fn delete(&self, key: Bytes) -> Outcome {
-        Query::read(&self.parts.uri, &[])?;
-        let conditions = Conditions::read(&self.parts.headers)?;
+    async fn delete(&self, key: Bytes) -> HandlerResult {
+        Query::parse(&self.parts.uri, &[])?;
+        let conditions = Conditions::parse(&self.parts.headers)?;
         let request = DeleteRangeRequest { key: key.clone(), ..Default::default() };
         let (deleted, revision) = if conditions.is_empty() {
             let deleted: DeleteRangeResponse =

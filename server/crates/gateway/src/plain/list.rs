@@ -4,7 +4,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::{HeaderValue, Method, StatusCode, header};
-use metastore_grpc::in_process::Callee;
+use metastore_grpc::in_process::LocalService;
 use metastore_grpc::rpc;
 use metastore_proto::KeyValue;
 use metastore_proto::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse, RangeRequest};
@@ -13,31 +13,30 @@ use serde_json::{Map, Value, json};
 
 use super::problem::Problem;
 use super::query::Query;
-use super::{Exchange, Outcome, decode_pair, set_revision};
+use super::{HandlerResult, RequestContext, decode_pair, set_revision};
 
 const PAGE_ITEMS_DEFAULT: i64 = 100;
-/// The maximum page size.
 const PAGE_ITEMS_MAX: i64 = 1000;
 /// The maximum page size with values, which may be 1.5 MiB each.
 const PAGE_VALUES_MAX: i64 = 100;
 
-impl<S: Callee> Exchange<S> {
-    pub(super) async fn keys(&self) -> Outcome {
-        self.allow(&[Method::GET, Method::HEAD, Method::DELETE])?;
+impl<S: LocalService> RequestContext<S> {
+    pub(super) async fn keys(&self) -> HandlerResult {
+        self.check_method(&[Method::GET, Method::HEAD, Method::DELETE])?;
         if self.parts.method == Method::DELETE {
             return self.delete_prefix().await;
         }
         if self.wants_events() {
-            let query = Query::read(&self.parts.uri, &["prefix", "since"])?;
+            let query = Query::parse(&self.parts.uri, &["prefix", "since"])?;
             let (key, range_end) = prefix_range(query.bytes("prefix").unwrap_or_default());
             return self.events(key, range_end, &query).await;
         }
         self.list().await
     }
 
-    async fn list(&self) -> Outcome {
+    async fn list(&self) -> HandlerResult {
         let parameters = ["prefix", "after", "limit", "revision", "values", "serializable"];
-        let query = Query::read(&self.parts.uri, &parameters)?;
+        let query = Query::parse(&self.parts.uri, &parameters)?;
         let prefix = query.bytes("prefix").unwrap_or_default();
         let values = query.flag("values")?;
         let limit_max = if values { PAGE_VALUES_MAX } else { PAGE_ITEMS_MAX };
@@ -88,8 +87,8 @@ impl<S: Callee> Exchange<S> {
         Ok(response)
     }
 
-    async fn delete_prefix(&self) -> Outcome {
-        let query = Query::read(&self.parts.uri, &["prefix"])?;
+    async fn delete_prefix(&self) -> HandlerResult {
+        let query = Query::parse(&self.parts.uri, &["prefix"])?;
         let prefix = query.bytes("prefix").unwrap_or_default();
         if prefix.is_empty() {
             return Err(Problem::bad_request("a non-empty prefix is required"));

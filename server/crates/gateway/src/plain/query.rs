@@ -13,7 +13,7 @@ impl Query {
     ///
     /// # Errors
     /// 400 if a parameter is not in `known`, is repeated, or has invalid percent-encoding.
-    pub fn read(uri: &Uri, known: &[&str]) -> Result<Self, Problem> {
+    pub fn parse(uri: &Uri, known: &[&str]) -> Result<Self, Problem> {
         let mut parameters: Vec<(String, Vec<u8>)> = Vec::new();
         for pair in uri.query().unwrap_or_default().split('&') {
             if pair.is_empty() {

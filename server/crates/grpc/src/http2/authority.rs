@@ -47,7 +47,7 @@ pub(super) fn replace_invalid(flags: u8, payload: &mut [u8]) {
     let Some(block) = payload.get_mut(start..end) else {
         return;
     };
-    let Some(value) = (Headers { block, position: 0 }).authority() else {
+    let Some(value) = (BlockParser { block, position: 0 }).authority() else {
         return;
     };
     let is_huffman = value.is_huffman;
@@ -61,7 +61,7 @@ pub(super) fn replace_invalid(flags: u8, payload: &mut [u8]) {
         }
         return;
     }
-    if let Some((value, bits)) = decompress(encoded)
+    if let Some((value, bits)) = huffman_decode(encoded)
         && Authority::try_from(&*value).is_err()
     {
         write_letters(encoded, value.len(), bits);
@@ -76,12 +76,12 @@ struct Literal {
 }
 
 /// A header block parser. Its methods return `None` if the block is malformed or exhausted.
-struct Headers<'a> {
+struct BlockParser<'a> {
     block: &'a [u8],
     position: usize,
 }
 
-impl Headers<'_> {
+impl BlockParser<'_> {
     /// The value of `:authority` if it is a literal. Later requests refer to it by its table index.
     fn authority(mut self) -> Option<Literal> {
         loop {
@@ -98,12 +98,12 @@ impl Headers<'_> {
             }
             let is_authority = match index {
                 0 => {
-                    let name = self.text()?;
+                    let name = self.literal()?;
                     self.is_authority(&name)
                 }
                 index => index == NAME_INDEX,
             };
-            let value = self.text()?;
+            let value = self.literal()?;
             if is_authority {
                 return Some(value);
             }
@@ -113,13 +113,14 @@ impl Headers<'_> {
     fn is_authority(&self, name: &Literal) -> bool {
         let encoded = &self.block[name.start..name.end];
         if name.is_huffman {
-            encoded.len() < NAME.len() && decompress(encoded).is_some_and(|(name, _)| name == NAME)
+            encoded.len() < NAME.len()
+                && huffman_decode(encoded).is_some_and(|(name, _)| name == NAME)
         } else {
             encoded == NAME
         }
     }
 
-    fn text(&mut self) -> Option<Literal> {
+    fn literal(&mut self) -> Option<Literal> {
         let is_huffman = self.block.get(self.position)? & 0x80 != 0;
         let length = self.integer(7)?;
         let start = self.position;
@@ -153,7 +154,7 @@ impl Headers<'_> {
 }
 
 /// Huffman-decodes a string and returns it with its length in bits. `None`: it has a character that no authority has.
-fn decompress(encoded: &[u8]) -> Option<(Vec<u8>, usize)> {
+fn huffman_decode(encoded: &[u8]) -> Option<(Vec<u8>, usize)> {
     let mut text = Vec::with_capacity(encoded.len() * 8 / LETTER_BITS_MIN);
     let mut text_bits = 0;
     let (mut code, mut code_bits) = (0_u16, 0);
@@ -232,13 +233,16 @@ mod tests {
 
     #[test]
     fn a_compressed_value_becomes_letters_that_take_the_same_space() {
-        assert_eq!(decompress(INITIALLY).unwrap(), (b"#initially=[127.0.0.1:2379]".to_vec(), 173));
+        assert_eq!(
+            huffman_decode(INITIALLY).unwrap(),
+            (b"#initially=[127.0.0.1:2379]".to_vec(), 173)
+        );
         let before = block(&compressed(INITIALLY));
         let after = replaced(0, &before);
         let value = 8..8 + INITIALLY.len();
         assert_eq!(after[..value.start], before[..value.start]);
         assert_eq!(after[value.end..], before[value.end..]);
-        let (text, bits) = decompress(&after[value]).unwrap();
+        let (text, bits) = huffman_decode(&after[value]).unwrap();
         assert_eq!(text, b"jjjjjjjjjjjbbbbbbbbbbbbbbbb");
         assert_eq!(bits, 173);
     }

@@ -53,7 +53,7 @@ pub fn renew(
     leases: &LeaseManager,
     id: LeaseId,
 ) -> Result<Renewal, LeaseError> {
-    leases.renew(term_of_leader(consensus)?, id)
+    leases.renew(leader_term(consensus)?, id)
 }
 
 /// Returns a lease's remaining TTL, provided that this member is certain to be the leader.
@@ -65,14 +65,14 @@ pub fn remaining(
     leases: &LeaseManager,
     id: LeaseId,
 ) -> Result<RemainingTime, LeaseError> {
-    leases.remaining(term_of_leader(consensus)?, id)
+    leases.remaining(leader_term(consensus)?, id)
 }
 
 /// The term in which this member is the leader.
 ///
 /// Check quorum: `is_leader` turns false if no quorum responds within an election timeout, so a partitioned leader
 /// stops promising TTLs that it cannot honor.
-fn term_of_leader(consensus: &Consensus) -> Result<Term, LeaseError> {
+fn leader_term(consensus: &Consensus) -> Result<Term, LeaseError> {
     if consensus.is_leader() {
         // Read the term after the role. If it has advanced in between, it matches no deadline.
         Ok(consensus.term())
@@ -90,15 +90,15 @@ pub async fn revoke_due(
     timeout: Duration,
     limit: usize,
 ) -> u64 {
-    let mut offered = 0;
+    let mut proposed = 0;
     let mut revoked = 0;
-    while offered < limit {
+    while proposed < limit {
         // The queue caps the number of revocations in flight.
-        let due = leases.due(term, limit - offered);
+        let due = leases.due(term, limit - proposed);
         if due.is_empty() {
             break;
         }
-        offered += due.len();
+        proposed += due.len();
         let revokes =
             due.into_iter().map(|id| revoke_expired(consensus, leases, id, term, timeout));
         let outcomes = futures::future::join_all(revokes).await;

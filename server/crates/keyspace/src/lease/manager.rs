@@ -64,7 +64,7 @@ impl LeaseManager {
     /// Loads the stored leases.
     ///
     /// # Errors
-    /// [`EngineError`] if the read fails or a row is corrupt.
+    /// [`EngineError`] if the read fails or a row is corrupt. The member must stop.
     pub fn load(&self, reader: &Reader) -> Result<(), EngineError> {
         let leases = reader.leases()?;
         let mut state = self.state.lock();

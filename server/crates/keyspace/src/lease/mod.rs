@@ -61,7 +61,7 @@ impl LeaderOnlyHandler<LeaseTtlRequest> for Keyspace {
             Ok(lease) => Ok(LeaseTimeToLiveResponse {
                 header: None,
                 id: request.id,
-                // etcd cuts off the fraction of a second.
+                // etcd truncates to whole seconds.
                 ttl: i64::try_from(lease.remaining.as_secs()).unwrap_or(i64::MAX),
                 granted_ttl: lease.granted_ttl,
                 keys: Vec::new(),
@@ -144,7 +144,7 @@ impl Keyspace {
     /// Checks that a client may read all keys that `keys` returns for these leases.
     ///
     /// # Errors
-    /// `invalid auth token`, `user name is empty`, `permission denied`, or a storage error.
+    /// `invalid auth token`, `user name is empty`, `permission denied`, or a storage error. Reject the request.
     pub async fn check_leases_read(
         &self,
         ids: &[i64],

@@ -107,8 +107,8 @@ mod tests {
         stall_detector.record_report(String::new(), start);
         assert_eq!(reason(&record, start), None);
         assert_eq!(reason(&record, late).as_deref(), Some(NO_REPORT));
-        stall_detector.record_report("etcd is away".to_owned(), start);
-        assert_eq!(reason(&record, late).as_deref(), Some("etcd is away"));
+        stall_detector.record_report("etcd is down".to_owned(), start);
+        assert_eq!(reason(&record, late).as_deref(), Some("etcd is down"));
         record.permanent_error = "compacted".to_owned();
         stall_detector.record_report(String::new(), start);
         assert_eq!(reason(&record, start).as_deref(), Some("compacted"));

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use futures::FutureExt;
 use metastore_consensus::{ChangeError, MembershipChange, TransferError};
-use metastore_data_directory::ids as identity;
+use metastore_data_directory::ids;
 use metastore_network::ListenUrl;
 use metastore_proto::RequestError;
 use metastore_proto::error_text::EtcdError;
@@ -51,7 +51,7 @@ impl Member {
     /// Adds a member with these peer URLs. Returns the new member and the member list.
     ///
     /// # Errors
-    /// `MemberBadURLs`, `PeerURLExist`, `TooManyLearners`, or an error from [`Self::change_members`].
+    /// `MemberBadURLs`, `PeerURLExist` or `TooManyLearners`: fix the request. Otherwise see [`Self::change_members`].
     pub async fn add_member(
         &self,
         peer_urls: &[String],
@@ -61,7 +61,7 @@ impl Member {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let member = MemberRecord {
             // etcd omits the cluster token from the IDs of members added later.
-            id: identity::added_member_id(&peer_urls, "", now.cast_signed()),
+            id: ids::added_member_id(&peer_urls, "", now.cast_signed()),
             name: String::new(),
             peer_urls,
             client_urls: Vec::new(),
@@ -74,7 +74,7 @@ impl Member {
     /// Removes a member and returns the member list.
     ///
     /// # Errors
-    /// `MemberNotFound`, or an error from [`Self::change_members`].
+    /// `MemberNotFound` if the ID is wrong or was already removed. Otherwise see [`Self::change_members`].
     pub async fn remove_member(&self, id: u64) -> Result<Vec<MemberRecord>, RequestError> {
         self.change_members(Change::Remove(id)).await
     }
@@ -90,7 +90,8 @@ impl Member {
     /// Updates a member's peer URLs and returns the member list.
     ///
     /// # Errors
-    /// `MemberNotFound`, `PeerURLExist`, `RequestTooManyRequests` or `Stopped`.
+    /// `MemberNotFound` or `PeerURLExist`: fix the request. `RequestTooManyRequests`: retry with backoff. After `Stopped`,
+    /// the outcome is unknown.
     pub async fn update_member(
         &self,
         id: u64,
@@ -106,7 +107,7 @@ impl Member {
     /// Asks `leader` to transfer leadership to `target`. A `leader` of 0 means this member.
     ///
     /// # Errors
-    /// `NotLeader`, `BadLeaderTransferee`, `MemberNotFound`, or `Unknown` if the call or the transfer times out.
+    /// `NotLeader`, `BadLeaderTransferee` or `MemberNotFound`: fix the IDs. After `Unknown`, check which member leads.
     pub async fn move_leader_from(&self, leader: u64, target: u64) -> Result<(), RequestError> {
         if self.is_this_member(leader) {
             return self.move_leader(target).await;
@@ -119,7 +120,7 @@ impl Member {
     /// Transfers leadership to another voter, like etcd's MoveLeader.
     ///
     /// # Errors
-    /// `NotLeader`, `BadLeaderTransferee` if the target is not a voter, or `Unknown` if the transfer times out.
+    /// `NotLeader`: retry on the leader. `BadLeaderTransferee`: choose a voter. After `Unknown`, check which member leads.
     pub async fn move_leader(&self, target: u64) -> Result<(), RequestError> {
         if !self.replication.is_leader() {
             return Err(EtcdError::NotLeader.into());
@@ -282,7 +283,7 @@ impl Member {
         if !self.options.strict_reconfig_check {
             return Ok(());
         }
-        if !member.is_learner && !self.enough_started_with_a_new_voter() {
+        if !member.is_learner && !self.has_started_quorum_after_adding_voter() {
             return Err(EtcdError::MemberNotEnoughStarted.into());
         }
         // The new member counts as unavailable, so a quorum of the larger cluster must be connected without it (etcd's
@@ -309,7 +310,7 @@ impl Member {
             .collect()
     }
 
-    fn enough_started_with_a_new_voter(&self) -> bool {
+    fn has_started_quorum_after_adding_voter(&self) -> bool {
         let (started, voters) = self.started_voters(None);
         // Adding a second member to a cluster of one must be possible, or it could never grow.
         let members = voters + 1;
@@ -332,7 +333,7 @@ impl Member {
         // The learner counts as a started voter of the future quorum.
         let (started, voters) = self.started_voters(None);
         let members = voters + 1;
-        if started + 1 < members / 2 + 1 {
+        if started + 1 < quorum_of(members) {
             return Err(EtcdError::MemberNotEnoughStarted.into());
         }
         Ok(())
@@ -348,7 +349,7 @@ impl Member {
             return Ok(());
         }
         let (started, voters) = self.started_voters(Some(id));
-        if started < voters / 2 + 1 {
+        if started < quorum_of(voters) {
             return Err(EtcdError::MemberNotEnoughStarted.into());
         }
         let inactive =
@@ -382,7 +383,7 @@ impl Member {
 /// Validates and sorts the peer URLs of a request.
 ///
 /// # Errors
-/// [`EtcdError::MemberBadURLs`] if the list is empty or a URL is invalid.
+/// [`EtcdError::MemberBadURLs`] if the list is empty or a URL is invalid. Return it to the client.
 pub fn parse_peer_urls(urls: &[String]) -> Result<Vec<String>, EtcdError> {
     if urls.is_empty() {
         return Err(EtcdError::MemberBadURLs);
@@ -427,7 +428,6 @@ fn record_change(change: &Change) {
     event(Level::Info, text);
 }
 
-/// The quorum size for this many voters.
 fn quorum_of(voters: usize) -> usize {
     voters / 2 + 1
 }

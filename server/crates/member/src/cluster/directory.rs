@@ -62,7 +62,7 @@ impl MemberDirectory {
     /// Applies a cluster request and returns the resulting member list.
     ///
     /// # Errors
-    /// `MemberNotFound` or `PeerURLExist` for an invalid member update.
+    /// `MemberNotFound` or `PeerURLExist` for an invalid member update. Return it to the client.
     pub fn apply(
         &self,
         applier: &mut Applier,
@@ -164,7 +164,6 @@ impl MemberDirectory {
         Ok(())
     }
 
-    /// Applies the decided cluster version.
     fn apply_cluster_version(&self, applier: &mut Applier, version: String) {
         applier.put_row(
             Table::Members,

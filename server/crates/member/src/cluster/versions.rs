@@ -74,8 +74,8 @@ impl Member {
     /// Handles the Downgrade RPC.
     ///
     /// # Errors
-    /// `WrongDowngradeVersionFormat`, `ClusterVersionUnavailable`, `InvalidDowngradeTargetVersion`,
-    /// `DowngradeInProcess`, or a timeout.
+    /// `WrongDowngradeVersionFormat` or `InvalidDowngradeTargetVersion`: fix the request. `DowngradeInProcess`: cancel that
+    /// one first. `ClusterVersionUnavailable` or a timeout: retry.
     pub async fn downgrade(
         &self,
         request: &DowngradeRequest,
@@ -171,7 +171,7 @@ impl Member {
                 return version::ETCD_VERSION.parse().ok();
             }
             let call = PeerCall::ServerVersion as u32;
-            let timeout = self.replication.report_timeout();
+            let timeout = self.replication.status_timeout();
             let consensus = &self.replication.consensus;
             let response = consensus.call_peer(*member, call, Bytes::new(), timeout);
             let response = response.await.ok()?;

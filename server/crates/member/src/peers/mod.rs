@@ -51,13 +51,6 @@ impl PeerDirectory for Peers {
     fn is_removed(&self, member: u64) -> bool {
         self.directory.current().removed.contains(&member)
     }
-
-    fn is_member(&self, member: u64) -> bool {
-        let directory = self.directory.current();
-        directory.members.contains_key(&member)
-            || (!directory.removed.contains(&member)
-                && self.seeds.iter().any(|seed| seed.id == member))
-    }
 }
 
 impl Member {

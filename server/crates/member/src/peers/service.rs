@@ -19,7 +19,7 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 use crate::scrub::ScrubRate;
-use crate::state_machine::read_command;
+use crate::state_machine::decode_command;
 use crate::{Member, check_keyspace};
 
 /// Events from consensus that make the process exit.
@@ -57,12 +57,12 @@ impl PeerService {
 
 /// Handles a leader-only request.
 async fn handle_as_leader<Req: LeaderOnlyRequest>(
-    host: &impl LeaderOnlyHandler<Req>,
+    handler: &impl LeaderOnlyHandler<Req>,
     body: Bytes,
 ) -> Result<Bytes, HandlerError> {
     let request = Req::decode(body)?;
     check_keyspace(request.keyspace())?;
-    Ok(PeerResponse::write(host.handle(&request).await))
+    Ok(PeerResponse::write(handler.handle(&request).await))
 }
 
 async fn dispatch(
@@ -108,7 +108,7 @@ async fn dispatch(
         PeerCall::Propose => {
             let (term, command) = decode_proposal(body)?;
             // An entry that cannot be applied would make every member crash-loop.
-            if read_command(command.clone())?.request.is_none() {
+            if decode_command(command.clone())?.request.is_none() {
                 return Err("this version does not support the command".into());
             }
             let consensus = &member.replication.consensus;

@@ -162,11 +162,11 @@ fn an_entry_with_an_unknown_field_stops_the_member() {
         })),
         ..Command::default()
     };
-    let after = |known: Vec<u8>| Bytes::from([&known[..], &UNKNOWN].concat());
+    let with_unknown_field = |known: Vec<u8>| Bytes::from([&known[..], &UNKNOWN].concat());
     for payload in [
-        EntryPayload::Command(after(Vec::new())),
-        EntryPayload::Command(after(put.encode_to_vec())),
-        EntryPayload::Membership(after(Vec::new())),
+        EntryPayload::Command(with_unknown_field(Vec::new())),
+        EntryPayload::Command(with_unknown_field(put.encode_to_vec())),
+        EntryPayload::Membership(with_unknown_field(Vec::new())),
     ] {
         let error = member.apply_payload(payload).unwrap_err().to_string();
         assert!(error.contains("version of its leader"), "{error}");
@@ -188,7 +188,7 @@ fn every_valid_transaction_can_be_decoded() {
             accepted += 1;
             let command =
                 Command { request: Some(Request::Txn(request.clone())), ..Command::default() };
-            read_command(command.encode_to_vec().into()).unwrap();
+            decode_command(command.encode_to_vec().into()).unwrap();
         }
     }
     assert!(accepted > 30, "{accepted}");
@@ -316,7 +316,7 @@ fn a_mutated_command_is_rejected_or_applied() {
         // Use fresh members: most commands are rejected once auth is enabled.
         .flat_map(|member| std::iter::repeat_n(Rc::new(member), 200));
     metastore_mutations::mutated(&corpus, &[], |bytes| {
-        if let Ok(command) = read_command(Bytes::copy_from_slice(bytes)) {
+        if let Ok(command) = decode_command(Bytes::copy_from_slice(bytes)) {
             let member = members.next().expect("the iterator is infinite");
             member.apply_command(&command).expect("it can be applied");
         }
@@ -393,13 +393,13 @@ fn the_last_mirrored_revision_is_published_only_once_readable() {
 #[test]
 fn an_installed_snapshot_becomes_the_current_one() {
     for kind in ENGINES {
-        for has_an_older_one in [false, true] {
+        for has_older_snapshot in [false, true] {
             let first = Member::new(kind);
             first.put(10);
             first.machine.build_snapshot().unwrap();
 
             let second = Member::new(kind);
-            if has_an_older_one {
+            if has_older_snapshot {
                 second.put(5);
                 second.machine.build_snapshot().unwrap();
             }
@@ -499,7 +499,7 @@ fn compact_in_background(member: &Member) -> thread::JoinHandle<()> {
     })
 }
 
-async fn compacted(member: &Member, revision: i64) {
+async fn wait_for_compaction(member: &Member, revision: i64) {
     let finished = member.machine.keyspace().compaction.wait_finished(revision);
     let in_time = tokio::time::timeout(TIMEOUT, finished).await;
     in_time.unwrap_or_else(|_| panic!("still waiting for the compaction at {revision}"));
@@ -517,9 +517,9 @@ async fn a_pending_compaction_in_a_snapshot_is_resumed() {
         follower.put(5);
         let earlier = follower.compact();
         let thread = compact_in_background(&follower);
-        compacted(&follower, earlier).await;
+        wait_for_compaction(&follower, earlier).await;
         follower.install_from(&leader);
-        compacted(&follower, revision).await;
+        wait_for_compaction(&follower, revision).await;
         follower.machine.keyspace().compaction.close();
         thread.join().unwrap();
     }
@@ -542,7 +542,7 @@ async fn a_compaction_finished_in_a_snapshot_is_not_hashed() {
         assert_eq!(follower.compact(), revision);
         follower.install_from(&leader);
         let thread = compact_in_background(&follower);
-        compacted(&follower, revision).await;
+        wait_for_compaction(&follower, revision).await;
         assert_eq!(follower.machine.keyspace().compaction.hash(revision), None);
         follower.machine.keyspace().compaction.close();
         thread.join().unwrap();
@@ -553,6 +553,6 @@ async fn a_compaction_finished_in_a_snapshot_is_not_hashed() {
 fn an_unknown_cutover_step_is_rejected() {
     let step = metastore_proto::internal::CutoverStep { step: 100, ..Default::default() };
     let command = Command { request: Some(Request::CutoverStep(step)), ..Command::default() };
-    let error = read_command(command.encode_to_vec().into()).unwrap_err();
+    let error = decode_command(command.encode_to_vec().into()).unwrap_err();
     assert!(error.contains("a newer version wrote it"), "{error}");
 }

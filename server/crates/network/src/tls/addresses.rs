@@ -18,7 +18,7 @@ pub(super) async fn check(certificate: &Certificate, address: IpAddr) -> Result<
         return Ok(());
     }
     if !addresses.is_empty() {
-        if certificate.is_for(&address.to_string()) {
+        if certificate.matches_host(&address.to_string()) {
             return Ok(());
         }
         if dns_names.is_empty() {
@@ -60,7 +60,6 @@ pub(super) async fn check(certificate: &Certificate, address: IpAddr) -> Result<
     ))
 }
 
-/// Performs a reverse DNS lookup.
 async fn reverse_lookup(address: IpAddr) -> Result<Vec<String>, String> {
     let resolver = TokioResolver::builder_tokio()
         .and_then(|builder| builder.build())

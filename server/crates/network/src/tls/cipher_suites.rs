@@ -6,7 +6,7 @@ use rustls::crypto::ring::cipher_suite as suites;
 use super::TlsError;
 
 /// The supported suites. As in Go, TLS 1.3 suites are always enabled.
-const KNOWN: &[(&str, SupportedCipherSuite)] = &[
+const SUPPORTED: &[(&str, SupportedCipherSuite)] = &[
     ("TLS_AES_128_GCM_SHA256", suites::TLS13_AES_128_GCM_SHA256),
     ("TLS_AES_256_GCM_SHA384", suites::TLS13_AES_256_GCM_SHA384),
     ("TLS_CHACHA20_POLY1305_SHA256", suites::TLS13_CHACHA20_POLY1305_SHA256),
@@ -51,7 +51,7 @@ const WEAK: &[&str] = &[
 ];
 
 fn find(name: &str) -> Result<SupportedCipherSuite, TlsError> {
-    if let Some((_, suite)) = KNOWN.iter().find(|(known, _)| *known == name) {
+    if let Some((_, suite)) = SUPPORTED.iter().find(|(known, _)| *known == name) {
         return Ok(*suite);
     }
     if WEAK.contains(&name) {
@@ -63,7 +63,7 @@ fn find(name: &str) -> Result<SupportedCipherSuite, TlsError> {
 /// Validates cipher suite names.
 ///
 /// # Errors
-/// etcd's message for an unknown name, or advice to remove an insecure suite.
+/// [`TlsError::UnknownCipherSuite`] or [`TlsError::WeakCipherSuite`]. Remove the name from the list.
 pub fn check_names(names: &[String]) -> Result<(), TlsError> {
     names.iter().try_for_each(|name| find(name).map(|_| ()))
 }

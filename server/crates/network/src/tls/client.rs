@@ -14,7 +14,7 @@ use tokio_rustls::TlsConnector;
 use super::TlsSettings;
 use super::identity::Identity;
 use super::server::{files, provider, versions};
-use super::trust::{Trust, with_certificate_errors};
+use super::verifier::{Verifier, with_certificate_errors};
 use super::{TlsError, text};
 use crate::stream::BoxedStream;
 
@@ -31,9 +31,9 @@ impl ClientTls {
     /// # Errors
     /// A [`TlsError`], with etcd's message, if a file is unreadable or invalid.
     pub fn open(settings: &TlsSettings) -> Result<Self, TlsError> {
-        let trust = Trust::open(settings)?;
-        let verifier = server_verifier(move |presented, intermediates, host, now| {
-            trust.verify_server(presented, intermediates, host, now)
+        let verifier = Verifier::open(settings)?;
+        let verifier = server_verifier(move |leaf, intermediates, host, now| {
+            verifier.verify_server(leaf, intermediates, host, now)
         });
         let builder = ClientConfig::builder_with_provider(provider(settings)?)
             .with_protocol_versions(&versions(settings))?
@@ -67,14 +67,14 @@ impl ClientTls {
 
     /// Expects this name in every server certificate, regardless of the URL. etcd does this for DNS discovery.
     #[must_use]
-    pub fn expecting(mut self, server_name: Option<String>) -> Self {
+    pub fn with_server_name(mut self, server_name: Option<String>) -> Self {
         self.server_name = server_name;
         self
     }
 
     /// Sets the ALPN protocols.
     #[must_use]
-    pub fn offering(mut self, protocols: &[&str]) -> Self {
+    pub fn with_alpn(mut self, protocols: &[&str]) -> Self {
         let mut config = ClientConfig::clone(&self.config);
         config.alpn_protocols =
             protocols.iter().map(|protocol| protocol.as_bytes().to_vec()).collect();

@@ -57,7 +57,7 @@ pub(super) struct WatchedFiles<T> {
     paths: Vec<PathBuf>,
     parse: Parse<T>,
     current: ArcSwap<Version<T>>,
-    reading: Mutex<()>,
+    reload_lock: Mutex<()>,
 }
 
 struct Version<T> {
@@ -83,7 +83,7 @@ impl<T: Send + Sync + 'static> WatchedFiles<T> {
             paths,
             parse: Box::new(parse),
             current: ArcSwap::from_pointee(Version { stamps, is_settled, contents, value }),
-            reading: Mutex::new(()),
+            reload_lock: Mutex::new(()),
         })
     }
 
@@ -99,9 +99,9 @@ impl<T: Send + Sync + 'static> WatchedFiles<T> {
     }
 
     fn reload(&self, stamps: Vec<FileStamp>, is_settled: bool) -> Arc<T> {
-        let _guard = self.reading.lock();
+        let _guard = self.reload_lock.lock();
         let current = self.current.load_full();
-        let is_known = current.stamps == stamps;
+        let is_unchanged = current.stamps == stamps;
         let (contents, value) = match read(&self.paths) {
             Ok(contents) if contents == current.contents => (contents, Arc::clone(&current.value)),
             Ok(contents) => match (self.parse)(&contents) {
@@ -109,9 +109,9 @@ impl<T: Send + Sync + 'static> WatchedFiles<T> {
                     tracing::info!(files = ?self.paths, "read changed TLS files");
                     (contents, Arc::new(value))
                 }
-                Err(error) => self.keep_previous(&current, is_known, &error),
+                Err(error) => self.keep_previous(&current, is_unchanged, &error),
             },
-            Err(error) => self.keep_previous(&current, is_known, &error),
+            Err(error) => self.keep_previous(&current, is_unchanged, &error),
         };
         self.current.store(Arc::new(Version {
             stamps,
@@ -125,10 +125,10 @@ impl<T: Send + Sync + 'static> WatchedFiles<T> {
     fn keep_previous(
         &self,
         current: &Version<T>,
-        is_known: bool,
+        is_unchanged: bool,
         error: &TlsError,
     ) -> (Vec<Vec<u8>>, Arc<T>) {
-        if !is_known {
+        if !is_unchanged {
             tracing::warn!(
                 files = ?self.paths,
                 error = error.to_string(),

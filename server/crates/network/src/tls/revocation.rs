@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
-use metastore_certificates::{Certificate, significant};
+use metastore_certificates::{Certificate, strip_leading_zeros};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
 use x509_parser::prelude::{CertificateRevocationList, FromDer};
@@ -51,7 +51,7 @@ impl Revocations {
     pub(super) fn check(&self, chain: &[CertificateDer<'_>]) -> Result<(), TlsError> {
         let serials = self.serials()?;
         for certificate in chain {
-            let serial = Certificate::read(certificate)?.serial;
+            let serial = Certificate::from_der(certificate)?.serial;
             if serials.contains(&serial) {
                 let hexadecimal: String = serial.iter().map(|byte| format!("{byte:02x}")).collect();
                 return Err(TlsError::Revoked(hexadecimal));
@@ -78,7 +78,7 @@ fn parse(contents: &[u8]) -> Result<HashSet<Vec<u8>>, TlsError> {
             .map_err(|error| TlsError::RevocationList(error.to_string()))?;
         serials.extend(
             list.iter_revoked_certificates()
-                .map(|revoked| significant(revoked.raw_serial()).to_vec()),
+                .map(|revoked| strip_leading_zeros(revoked.raw_serial()).to_vec()),
         );
     }
     Ok(serials)

@@ -21,7 +21,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::identity::Identity;
 use super::revocation::Revocations;
-use super::trust::{Trust, with_certificate_errors};
+use super::verifier::{Verifier, with_certificate_errors};
 use super::{TlsError, addresses, cipher_suites, text};
 use super::{TlsSettings, TlsVersion};
 use crate::stream::BoxedStream;
@@ -52,7 +52,7 @@ pub struct ServerTls {
     handshakes: Handle,
     revocations: Option<Revocations>,
     endpoint: Endpoint,
-    checks_addresses: bool,
+    verifies_sans: bool,
 }
 
 /// Starts a runtime for handshakes, which lives as long as the process.
@@ -120,7 +120,7 @@ impl ServerTls {
         let builder = ServerConfig::builder_with_provider(provider(settings)?)
             .with_protocol_versions(&versions(settings))?;
         let builder = if requires_certificates {
-            builder.with_client_cert_verifier(Arc::new(Trust::open(settings)?))
+            builder.with_client_cert_verifier(Arc::new(Verifier::open(settings)?))
         } else {
             builder.with_client_cert_verifier(Arc::new(NoClientAuth))
         };
@@ -138,14 +138,14 @@ impl ServerTls {
                 .map_err(|error| TlsError::Settings(error.to_string()))?,
             revocations: settings.crl_file.as_deref().map(Revocations::new),
             endpoint,
-            checks_addresses: false,
+            verifies_sans: false,
         })
     }
 
     /// Requires a client certificate's subject alternative names, if any, to match the remote address.
     #[must_use]
-    pub fn checking_addresses(mut self, checks: bool) -> Self {
-        self.checks_addresses = checks;
+    pub fn with_san_verification(mut self, enabled: bool) -> Self {
+        self.verifies_sans = enabled;
         self
     }
 
@@ -182,23 +182,23 @@ impl ServerTls {
         let Some(chain) = connection.peer_certificates().filter(|chain| !chain.is_empty()) else {
             return Some(AcceptedConnection { stream, common_name: None });
         };
-        let certificate = match Certificate::read(&chain[0]) {
+        let certificate = match Certificate::from_der(&chain[0]) {
             Ok(certificate) => certificate,
-            Err(problem) => {
-                self.log_rejection(remote, &problem.to_string(), None, "", false);
+            Err(reason) => {
+                self.log_rejection(remote, &reason.to_string(), None, "", false);
                 return None;
             }
         };
-        let mut problem = None;
-        if let (true, Some(address)) = (self.checks_addresses, remote.address) {
-            problem = addresses::check(&certificate, address.ip()).await.err();
+        let mut reason = None;
+        if let (true, Some(address)) = (self.verifies_sans, remote.address) {
+            reason = addresses::check(&certificate, address.ip()).await.err();
         }
-        if let (None, Some(revocations)) = (&problem, &self.revocations) {
-            problem = revocations.check(chain).err().map(|error| error.to_string());
+        if let (None, Some(revocations)) = (&reason, &self.revocations) {
+            reason = revocations.check(chain).err().map(|error| error.to_string());
         }
-        if let Some(problem) = problem {
+        if let Some(reason) = reason {
             let server_name = connection.server_name().unwrap_or_default().to_owned();
-            self.log_rejection(remote, &problem, Some(&certificate), &server_name, false);
+            self.log_rejection(remote, &reason, Some(&certificate), &server_name, false);
             return None;
         }
         Some(AcceptedConnection { stream, common_name: Some(certificate.common_name) })

@@ -18,7 +18,7 @@ impl TlsVersion {
     /// Parses `TLS1.2` or `TLS1.3`. The empty string gives `None`.
     ///
     /// # Errors
-    /// etcd's message for any other value.
+    /// [`TlsError::UnknownVersion`] for any other value. Fix the option.
     pub fn parse(text: &str) -> Result<Option<Self>, TlsError> {
         match text {
             "" => Ok(None),
