@@ -117,7 +117,8 @@ impl Reader {
     ) -> Result<Names, ReadError> {
         let mut range = range_of(prefix);
         if words.is_empty() && !after.is_empty() {
-            range.start = [after, b"\0"].concat().into();
+            // The client is only authorized for the prefix.
+            range.start = range.start.max([after, b"\0"].concat().into());
         }
         let mut count = 0;
         let mut keys = Vec::new();
