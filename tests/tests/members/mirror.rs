@@ -497,6 +497,23 @@ async fn users_and_permissions_are_mirrored() {
         })
         .await;
         on_source(&[root, "user", "grant-role", "bob", "fruit"]);
+        // A token must not outlive its user, even if a new user has the same name.
+        let mut client = cluster.members[0].client();
+        let login = pb::AuthenticateRequest { name: "bob".into(), password: "bean".into() };
+        let token = client.auth.authenticate(login).await.unwrap().into_inner().token;
+        on_source(&[root, "user", "delete", "bob"]);
+        on_source(&[root, "user", "add", "bob:bean"]);
+        on_source(&[root, "user", "grant-role", "bob", "fruit"]);
+        eventually("the old token is invalid", MIRROR_TIMEOUT, || async {
+            let range = pb::RangeRequest { key: "fruit/fig".into(), ..Default::default() };
+            let mut request = tonic::Request::new(range);
+            request.metadata_mut().insert("token", token.parse().unwrap());
+            match client.kv.clone().range(request).await {
+                Err(status) if status.code() == tonic::Code::Unauthenticated => Ok(()),
+                other => Err(format!("{other:?}")),
+            }
+        })
+        .await;
         eventually("the cutover succeeds", MIRROR_TIMEOUT, || async {
             match on_mirror(&[root, "cutover"]) {
                 (true, _) => Ok(()),

@@ -93,13 +93,7 @@ impl AuthManager {
         if let TokenProvider::Simple(tokens) = &self.tokens {
             // A snapshot skips commands, so invalidate the tokens of users who were deleted or changed their password.
             let old = self.state();
-            tokens.retain_users(|name| {
-                let password = |state: &AuthState| {
-                    let user = state.user(name)?;
-                    Some(user.record.password.clone())
-                };
-                new.enabled && password(&new).is_some() && password(&new) == password(&old)
-            });
+            tokens.retain_users(|name| keeps_tokens(name, &old, &new));
         }
         self.publish_state(Arc::new(new));
         Ok(())
@@ -194,6 +188,12 @@ impl AuthManager {
     }
 }
 
+/// Whether a user's simple tokens stay valid when the whole auth state is replaced.
+fn keeps_tokens(name: &str, old: &AuthState, new: &AuthState) -> bool {
+    let users = old.user(name).zip(new.user(name));
+    new.enabled && users.is_some_and(|(old, new)| old.record.password == new.record.password)
+}
+
 /// The token issued by the entry at `index`. openraft numbers entries from 0, etcd from 1.
 fn simple_token(prefix: &str, index: LogIndex) -> String {
     format!("{prefix}.{}", index.0 + 1)
@@ -258,7 +258,12 @@ impl AuthBatch {
     /// [`EngineError`] if the read fails or a row is corrupt. The member must stop.
     pub fn replace(&mut self, applier: &mut Applier, users: &UserTable) -> Result<(), EngineError> {
         let rows = || users.rows.iter().map(|row| (row.key.clone(), row.value.clone()));
-        self.state = Arc::new(AuthState::load(rows())?);
+        let old = std::mem::replace(&mut self.state, Arc::new(AuthState::load(rows())?));
+        for name in old.user_names().filter(|name| !keeps_tokens(name, &old, &self.state)) {
+            // The index only matters for new tokens.
+            let change = TokenChange::InvalidateUser(name.into());
+            self.tokens.push(AppliedTokenChange { index: LogIndex(0), change });
+        }
         self.changed = true;
         for (key, _) in applier.scan_rows(Table::Auth, b"")? {
             applier.delete_row(Table::Auth, key);
