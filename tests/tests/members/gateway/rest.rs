@@ -153,6 +153,7 @@ async fn pages_come_from_one_revision() {
         problem(&api.get("/kv?prefiks=p").await, 400);
         problem(&api.get("/kv?prefix=p&after=q").await, 400);
         problem(&api.delete("/kv", &[]).await, 400);
+        problem(&api.delete("/kv?prefix=p/", &[("If-Match", "\"1\"")]).await, 400);
         let deleted = api.delete("/kv?prefix=p/", &[]).await.json();
         assert_eq!(deleted["deleted"], 5);
         assert_eq!(api.get("/kv").await.json()["items"].as_array().unwrap().len(), 1);

@@ -169,7 +169,10 @@ impl<S: LocalService> RequestContext<S> {
         let (created, revision) = match written {
             Ok(written) => written,
             Err(problem) => {
-                self.revoke_unused_lease(&write_lease).await;
+                // If the put may have been applied, revoking its lease would delete the key.
+                if problem.is_rejection() {
+                    self.revoke_unused_lease(&write_lease).await;
+                }
                 return Err(problem);
             }
         };
@@ -208,7 +211,7 @@ impl<S: LocalService> RequestContext<S> {
         Ok(WriteLease { lease: granted.id, granted_ttl_seconds: Some(granted.ttl) })
     }
 
-    /// Revokes a lease that was granted for a write that failed.
+    /// Revokes a lease that was granted for a rejected write.
     async fn revoke_unused_lease(&self, write_lease: &WriteLease) {
         if write_lease.granted_ttl_seconds.is_some() {
             let request = LeaseRevokeRequest { id: write_lease.lease };

@@ -11,6 +11,7 @@ use metastore_proto::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse, Ran
 use metastore_revision_model::{key_text, prefix_end};
 use serde_json::{Map, Value, json};
 
+use super::conditions::Conditions;
 use super::problem::Problem;
 use super::query::Query;
 use super::{HandlerResult, RequestContext, decode_pair, set_revision};
@@ -92,6 +93,11 @@ impl<S: LocalService> RequestContext<S> {
         let prefix = query.bytes("prefix").unwrap_or_default();
         if prefix.is_empty() {
             return Err(Problem::bad_request("a non-empty prefix is required"));
+        }
+        if !Conditions::parse(&self.parts.headers)?.is_empty() {
+            return Err(Problem::bad_request(
+                "If-Match and If-None-Match only apply to a single key",
+            ));
         }
         let (key, range_end) = prefix_range(prefix);
         let request = DeleteRangeRequest { key, range_end, ..Default::default() };

@@ -217,3 +217,40 @@ fn set_number(headers: &mut HeaderMap, name: &'static str, number: i64) {
 fn set_revision(headers: &mut HeaderMap, revision: i64) {
     set_number(headers, REVISION_HEADER, revision);
 }
+
+#[cfg(test)]
+mod tests {
+    use futures::future::BoxFuture;
+    use metastore_grpc::{call, rpc};
+    use metastore_proto::error_text::EtcdError;
+
+    use super::*;
+
+    /// Grants leases, and times out on puts.
+    #[derive(Clone)]
+    struct SlowMember;
+
+    impl LocalService for SlowMember {
+        fn handle(
+            &self,
+            request: Request<RequestBody>,
+        ) -> BoxFuture<'static, Response<ResponseBody>> {
+            let response = if request.uri().path() == rpc::PUT.path() {
+                call::failure(EtcdError::Timeout.into())
+            } else {
+                assert_eq!(request.uri().path(), rpc::LEASE_GRANT.path());
+                call::success(bytes::Bytes::from_static(&[0; 5]))
+            };
+            Box::pin(async { response })
+        }
+    }
+
+    #[tokio::test]
+    async fn a_put_with_an_unknown_outcome_keeps_its_lease() {
+        let api =
+            PlainApi::new(SlowMember, Limits { receive_bytes_max: 99, request_bytes_max: 99 });
+        let body = metastore_grpc::in_process::streamed(futures::stream::empty());
+        let request = Request::put("/kv/key?ttl=60").body(body).expect("a valid request");
+        assert_eq!(api.call(request).await.status(), StatusCode::SERVICE_UNAVAILABLE);
+    }
+}

@@ -53,6 +53,14 @@ impl Problem {
         problem
     }
 
+    /// Whether the request certainly had no effect. After a timeout, for example, its outcome is unknown.
+    pub fn is_rejection(&self) -> bool {
+        matches!(
+            self.status,
+            StatusCode::FORBIDDEN | StatusCode::PRECONDITION_FAILED | StatusCode::PAYLOAD_TOO_LARGE
+        )
+    }
+
     /// Adds a header.
     pub fn with_header(mut self, name: HeaderName, value: HeaderValue) -> Self {
         self.headers.push((name, value));
