@@ -280,7 +280,7 @@ fn timeout(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
     }
     let parsed = text.char_indices().next_back().and_then(|(at, unit)| {
         let number: i64 = text[..at].parse().ok()?;
-        // Go's zero means no time limit; a negative one has already expired.
+        // Zero and negative values mean no timeout.
         let number = u64::try_from(number).unwrap_or_default();
         Some(match unit {
             'H' => Duration::from_secs(number.saturating_mul(3600)),

@@ -9,6 +9,7 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header
 use http_body_util::BodyExt;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
+use metastore_grpc::connection::ClientAddress;
 use metastore_grpc::in_process::{LocalService, streamed};
 use metastore_grpc::{RequestBody, ResponseBody};
 use sha1::{Digest, Sha1};
@@ -107,6 +108,9 @@ fn inner_request(request: &Request<RequestBody>) -> Request<()> {
     *inner.method_mut() = Method::POST;
     *inner.uri_mut() = request.uri().clone();
     inner.extensions_mut().insert(OpenEnded);
+    if let Some(address) = request.extensions().get::<ClientAddress>() {
+        inner.extensions_mut().insert(*address);
+    }
     let headers = request.headers();
     let protocol = headers
         .get(header::SEC_WEBSOCKET_PROTOCOL)

@@ -96,10 +96,10 @@ impl<S: LocalService> RequestContext<S> {
         query: &Query,
     ) -> HandlerResult {
         let last_revision = self.last_revision(query)?;
-        if let Some(last_revision) = last_revision {
-            self.check_not_compacted(&key, &range_end, last_revision + 1).await?;
+        let start = last_revision.map_or(0, |last_revision| last_revision.saturating_add(1));
+        if start > 0 {
+            self.check_not_compacted(&key, &range_end, start).await?;
         }
-        let start = last_revision.map_or(0, |last_revision| last_revision + 1);
         let mut watch = self.watch(key, range_end, start).await;
         let created = watch.next_response().await?.ok_or_else(|| {
             Problem::new(StatusCode::SERVICE_UNAVAILABLE, "the member is stopping")
