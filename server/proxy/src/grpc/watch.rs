@@ -115,6 +115,8 @@ struct Broadcast {
     /// The first revision not yet sent. 0: the cluster has not reported the start yet.
     next_revision: i64,
     is_created: bool,
+    /// Whether it has caught up. Until then, it may be canceled because its revision is compacted.
+    is_synced: bool,
     receivers: HashMap<u64, Receiver>,
     _task: UpstreamTask,
 }
@@ -361,6 +363,7 @@ impl WatchProxy {
             id: broadcast,
             next_revision: start_revision,
             is_created: false,
+            is_synced: false,
             receivers: HashMap::from([(id, receiver)]),
             _task: UpstreamTask(Some(tokio::spawn(run_upstream).abort_handle())),
         });
@@ -492,6 +495,7 @@ impl Group {
     fn on_upstream_lost(&mut self, id: u64, status: &Status) -> Option<i64> {
         let position = self.position(id)?;
         let broadcast = &mut self.broadcasts[position];
+        broadcast.is_synced = false;
         if EtcdError::NoLeader.matches(status) {
             // Their watches are removed when their streams end.
             for receiver in broadcast.receivers.values_mut() {
@@ -546,7 +550,9 @@ impl Group {
         };
         let next_revision = self.broadcasts[position].next_revision;
         let other = self.broadcasts.iter().find(|other| {
-            other.id != id && other.is_created && other.next_revision <= next_revision
+            let covers = other.next_revision == next_revision
+                || (other.is_synced && other.next_revision < next_revision);
+            other.id != id && other.is_created && covers
         });
         let Some(other) = other.map(|other| other.id) else {
             return true;
@@ -567,6 +573,7 @@ impl Broadcast {
             if self.next_revision == 0 {
                 self.next_revision = after_header;
             }
+            self.is_synced = self.next_revision >= after_header;
             for receiver in self.receivers.values_mut() {
                 receiver.created(response.header, self.next_revision);
             }
@@ -574,6 +581,7 @@ impl Broadcast {
         }
         if response.events.is_empty() {
             self.next_revision = self.next_revision.max(after_header);
+            self.is_synced = true;
             for receiver in self.receivers.values_mut() {
                 receiver.progress(response.header);
             }
@@ -584,6 +592,7 @@ impl Broadcast {
         if let Some((last, _)) = events.last() {
             self.next_revision = self.next_revision.max(last + 1);
         }
+        self.is_synced |= self.next_revision >= after_header;
         for receiver in self.receivers.values_mut() {
             receiver.events(response.header, &events);
         }
@@ -733,5 +742,35 @@ impl Requests {
                 Err(_) => return None,
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_watch_is_not_merged_into_one_that_may_be_compacted() {
+        let coalesced = IntCounter::new("events", "help").expect("a valid name");
+        let mut group = Group::default();
+        let mut create = |id, next_revision| {
+            group.broadcasts.push(Broadcast {
+                id,
+                next_revision,
+                is_created: false,
+                is_synced: false,
+                receivers: HashMap::new(),
+                _task: UpstreamTask::default(),
+            });
+            let header = Some(ResponseHeader { revision: 9, ..Default::default() });
+            group.dispatch(
+                id,
+                WatchResponse { header, created: true, ..Default::default() },
+                &coalesced,
+            )
+        };
+        assert!(create(1, 2));
+        assert!(create(2, 0), "it keeps its own upstream watch");
+        assert!(!create(3, 20), "it is merged into the synced watch");
     }
 }
