@@ -35,10 +35,12 @@ pub fn apply(
                 settings.set_text(target, value).map_err(|error| {
                     ConfigError::invalid(format!("invalid value {value:?} for {variable}: {error}"))
                 })?;
+                // ETCD_DISCOVERY_USER may be `name:password`.
+                let is_secret = variable.ends_with("_PASSWORD") || variable.ends_with("_USER");
                 notices.push(
                     Notice::info("recognized and used environment variable")
                         .with("variable-name", variable)
-                        .with("variable-value", value),
+                        .with("variable-value", if is_secret { "[REDACTED]" } else { value }),
                 );
             }
             None if variable == "ETCD_VERSION" => notices.push(

@@ -118,7 +118,11 @@ impl FeatureGates {
     /// # Errors
     /// A [`GateError`] if a gate is unknown or its value is not a boolean. Fix the option.
     pub fn parse(text: &str) -> Result<Self, GateError> {
-        let mut gates = Self::default();
+        Self::default().merge(text)
+    }
+
+    /// Like [`parse`](Self::parse), but keeps the gates that are already set.
+    pub(super) fn merge(mut self, text: &str) -> Result<Self, GateError> {
         for part in text.split(',').filter(|part| !part.is_empty()) {
             let Some((name, value)) = part.split_once('=') else {
                 return Err(GateError::NoValue(part.trim().to_owned()));
@@ -126,9 +130,9 @@ impl FeatureGates {
             let (name, value) = (name.trim(), value.trim());
             let value = parse_boolean(value)
                 .map_err(|_| GateError::NotBoolean(name.to_owned(), value.to_owned()))?;
-            gates.set(name, value)?;
+            self.set(name, value)?;
         }
-        Ok(gates)
+        Ok(self)
     }
 
     /// Sets a gate. `AllAlpha` and `AllBeta` set all gates of that stage that were not set explicitly.

@@ -64,6 +64,8 @@ impl Settings {
                 } else if text.is_empty() && option.name == "log-outputs" {
                     // A single empty name, as Go's `strings.Split` returns.
                     Value::List(vec![String::new()])
+                } else if option.name == FEATURE_GATES_OPTION {
+                    Value::Gates(FeatureGates::from(self.value(option.name)).merge(text)?)
                 } else if option.name == "v2-deprecation" {
                     // Not a `Kind::Choice`: etcd uses a different error text here, and accepts anything in the file.
                     if let Some(stage) = text.split(',').find(|stage| !V2_STAGES.contains(stage)) {
