@@ -122,7 +122,10 @@ impl RotatingFile {
         let LogFiles { path, options, .. } = &*self.files;
         let mut current = self.current.lock();
         if current.bytes > 0 && current.bytes + line.len() as u64 > options.max_size_bytes() {
-            fs::rename(path, self.files.backup_path(SystemTime::now()))?;
+            match fs::rename(path, self.files.backup_path(SystemTime::now())) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                _ => {}
+            }
             let before = std::mem::replace(&mut *current, Current::open(path)?);
             // The umask is stricter by now, so copy the old mode. Not every file system supports that.
             let _ =
@@ -263,6 +266,8 @@ mod tests {
         );
         let current = fs::metadata(&path).expect("it is there").len();
         assert_eq!(current, line.len() as u64);
+        fs::remove_file(&path).expect("it exists");
+        file.write(&line).expect("a deleted file is recreated");
         drop(file);
         let reopened = RotatingFile::open(&path, RotationOptions::default()).expect("as before");
         assert_eq!(reopened.current.lock().bytes, current, "it appends to the file");
