@@ -328,7 +328,11 @@ impl Mirror {
                     Err(CutoverError::Aborted(reason))
                 }
                 Ok(true) => Err(CutoverError::Rejected(self.describe_authority())),
-                Ok(false) => Ok(self.keyspace.reader().revision()),
+                // Writes have resumed. Only a cutover records its revision; a rollback reports an upper bound.
+                Ok(false) => match self.keyspace.mirror().record() {
+                    Some(record) if record.last_revision > 0 => Ok(record.last_revision),
+                    _ => Ok(self.keyspace.reader().revision()),
+                },
                 Err(error) => Err(CutoverError::Unknown(format!("{reason}; {error}"))),
             },
         };

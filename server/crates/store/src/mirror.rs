@@ -65,6 +65,7 @@ impl Applier {
                 Err(error) => return Ok(Err(error)),
             };
             self.replay(revision)?;
+            self.op_counts.finish_command();
             if !is_lease_expiry {
                 applied.push((revision[0].revision(), revision[0].pair.key.clone()));
             }
