@@ -328,7 +328,7 @@ impl Core {
         let visible = self.visible_revision();
         if self.processed >= visible {
             self.send_progress(stream);
-        } else if !self.progress_requests.iter().any(|requested| requested.0 == stream) {
+        } else if !self.progress_requests.contains(&(stream, visible)) {
             self.progress_requests.push((stream, visible));
         }
     }

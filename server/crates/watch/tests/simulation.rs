@@ -127,7 +127,7 @@ struct Watcher {
 struct SimulatedClient {
     client: Client,
     requested: VecDeque<(WatchCreateRequest, bool)>,
-    watchers: HashMap<i64, Watcher>,
+    watchers: BTreeMap<i64, Watcher>,
 }
 
 struct Simulation {
@@ -193,7 +193,7 @@ impl Simulation {
         SimulatedClient {
             client: self.store.client(),
             requested: VecDeque::new(),
-            watchers: HashMap::new(),
+            watchers: BTreeMap::new(),
         }
     }
 
