@@ -47,7 +47,6 @@ pub(super) fn run(arguments: &RestoreArguments) -> Result<(), Failure> {
     );
     let database = open(filename, member.skip_hash_check)?;
     let member_directory = data_directory.join("member");
-    create_directory(&member_directory)?;
     let target = Target {
         member_directory: &member_directory,
         wal_directory: wal_dir.as_deref(),
@@ -60,6 +59,7 @@ pub(super) fn run(arguments: &RestoreArguments) -> Result<(), Failure> {
         None if *disable_auth => RestoredAuth::Off,
         None => RestoredAuth::Kept,
     };
+    create_directory(&member_directory)?;
     let imported = import(&database, &new_member, &target, &mut |bytes| progress.inc(bytes))?;
     drop(progress);
     tracing::info!(
