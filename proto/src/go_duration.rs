@@ -45,13 +45,10 @@ pub fn parse_duration(text: &str) -> Result<i64, ParseError> {
             "h" => HOUR,
             _ => return Err(ParseError::Syntax),
         };
-        // Eighteen digits of a whole number of hours already overflow; more would overflow i128.
-        if whole.len() > 18 {
-            return Err(ParseError::Syntax);
-        }
-        let whole: i128 =
+        let whole: u64 =
             if whole.is_empty() { 0 } else { whole.parse().map_err(|_| ParseError::Syntax)? };
-        total += whole * unit;
+        total +=
+            i128::from(u64::try_from(i128::from(whole) * unit).map_err(|_| ParseError::Syntax)?);
         let mut scale = unit;
         for digit in fraction.bytes().take(18) {
             scale /= 10;

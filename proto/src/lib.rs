@@ -17,9 +17,9 @@ mod go_numbers;
 mod human_bytes;
 mod ids;
 mod keep_alive;
-#[cfg(feature = "services")]
 pub mod mirror_stage;
 mod request_error;
+#[cfg(feature = "services")]
 pub mod retry;
 pub mod rpc;
 pub mod storage_status;
