@@ -180,8 +180,9 @@ async fn backup(settings: &AgentSettings) -> anyhow::Result<BackupReport> {
             .await
             .and_then(|output| Ok(serde_json::from_str(&output)?))
             .context("failed to read the snapshot")?;
-    // If the revision has been compacted in the meantime, there is no hash, and we rely on the checksum.
-    let hash = client.hash_kv(status.revision).await.ok();
+    // The revision may be compacted by now. A backup that has only a checksum is better than none.
+    let hash = client.hash_kv(status.revision).await;
+    let hash = hash.inspect_err(|error| tracing::warn!(%error, "the backup has no key hash")).ok();
     let file = std::fs::File::open(file)?;
     let upload = artifact::upload(store.clone(), settings.artifact.clone(), settings.key()?, file);
     let (size_bytes, sha256) = upload.await.context("failed to upload the artifact")?;
@@ -266,7 +267,7 @@ pub async fn download_snapshot(
     Ok(())
 }
 
-/// Treats a stalled member as lost, so that the Job is retried against another member.
+/// Treats a stalled member as lost, so that the Job is retried.
 async fn with_idle_timeout<T>(
     idle_timeout: Duration,
     response: impl Future<Output = T>,

@@ -732,7 +732,9 @@ impl Plugin {
         let identity = maps.get_opt(&names::identity(&backup_object.spec.cluster_ref.name)).await?;
         let good = identity.and_then(|identity| identity.data?.remove("goodSpec"));
         let good = good.and_then(|text| serde_json::from_str(&text).ok());
-        let spec: ClusterSpec = good.or(source.map(|source| source.spec)).unwrap_or_default();
+        // Deserializing applies the CRD's defaults, unlike `Default`.
+        let defaults: ClusterSpec = serde_json::from_str("{}")?;
+        let spec = good.or(source.map(|source| source.spec)).unwrap_or(defaults);
         let object = MetaStoreCluster::new(to, spec.restored_from(backup));
         let created = self.clusters().create(&PostParams::default(), &object).await?;
         println!("metastorecluster/{to} created");

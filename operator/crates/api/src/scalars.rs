@@ -32,7 +32,8 @@ impl DurationText {
             total = total.checked_add(Duration::try_from_secs_f64(number * unit_seconds).ok()?)?;
             rest = &rest[unit_len..];
         }
-        Some(total)
+        // Go's maximum, about 292 years. It can be added to any current time without overflow.
+        Some(total.min(Duration::from_nanos(i64::MAX.unsigned_abs())))
     }
 
     /// Returns the duration, or `default` if it is invalid.
@@ -140,6 +141,7 @@ mod tests {
         assert_eq!(read("100ms"), Some(Duration::from_millis(100)));
         assert_eq!(read("1h30m"), Some(Duration::from_secs(5400)));
         assert_eq!(read("1.5s"), Some(Duration::from_millis(1500)));
+        assert_eq!(read("99999999h"), read("9999999h"));
         assert_eq!(read("5"), None);
         assert_eq!(read("5 m"), None);
         assert_eq!(read("99999999999999999999999h"), None);
