@@ -59,7 +59,7 @@ state() {
         grep -vE '/(kube-[a-z-]*|default|kubernetes|kube-root-ca.crt) |kube-system/'
 }
 has_state() { state | diff "$work/state" - >&2; }
-are_bound() { ! kubectl get -n "$1" pvc -o jsonpath='{range .items[*]}{.status.phase}{"\n"}{end}' | grep -v Bound; }
+are_bound() { local phases && phases=$(kubectl get -n "$1" pvc -o jsonpath='{.items[*].status.phase}') && [[ $phases =~ ^(Bound ?)*$ ]]; }
 is_missing() { [[ $(kubectl get "$@" 2>&1) == *NotFound* ]]; }
 # There is no kubelet to terminate the Pods.
 is_deleted() { kubectl -n "$1" delete pods --all --grace-period=0 --force && is_missing namespace "$1"; }

@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use porcupine_rs::{CheckResult, Model, Operation};
 
-/// Timeout for the linearizability search. A search that times out does not fail the check.
-const SEARCH_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout for the linearizability search. A search that times out fails the check.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// A value, unique among all writes in a history.
 pub type Value = u64;
@@ -282,9 +282,7 @@ impl History {
                 CheckResult::Illegal => {
                     return Err(format!("key {key} is not linearizable: {operations:#?}"));
                 }
-                _ => eprintln!(
-                    "WARNING: the linearizability check of key {key} timed out after {SEARCH_TIMEOUT:?}"
-                ),
+                _ => return Err(format!("the linearizability check of key {key} timed out")),
             }
         }
         Ok(())

@@ -394,7 +394,10 @@ async fn replacing_a_cert_manager_secret_keeps_its_type() {
         },
         |world| {
             let secret = world.object("secrets/c-server-tls");
-            !secret["data"]["tls.crt"].is_null() && secret["type"] == "kubernetes.io/tls"
+            let certificate = &secret["data"]["tls.crt"];
+            certificate.is_string()
+                && *certificate != base64("old")
+                && secret["type"] == "kubernetes.io/tls"
         },
     )
     .await;

@@ -217,14 +217,14 @@ mod log {
         let end = intact.iter().rposition(|byte| *byte != 0).expect("records") + 1;
         // etcd preallocates many megabytes, which each corrupted copy would otherwise have.
         intact.truncate(end + 4096);
-        let mut damaged = 0;
-        for at in (0..end).step_by(3) {
+        // Only a checksum can detect a change here.
+        let payload = intact.windows(8).position(|part| part == b"{\"id\":7}").expect("a member");
+        for at in (0..end).step_by(3).chain([payload]) {
             let mut bytes = intact.clone();
             bytes[at] ^= 0x10;
             std::fs::write(&file, bytes).expect("the file is accessible");
-            damaged += usize::from(EtcdLog::read(&log, 0, |_| true).is_err());
+            assert!(EtcdLog::read(&log, 0, |_| true).is_err() || at != payload);
         }
-        assert!(damaged > 0, "checksums cover the records");
         std::fs::write(&file, &intact[..end - 9]).expect("the file is accessible");
         let read = EtcdLog::read(&log, 0, |_| true).expect("a log that ends early");
         assert!(read.has_torn_tail);

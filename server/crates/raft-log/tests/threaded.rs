@@ -72,7 +72,6 @@ fn the_log_equals_the_model() {
             let log =
                 RaftLog::open(Arc::new(RealDisk), directory.path(), IDENTITY, options).unwrap();
             driver.check_recovered(&log);
-            assert_eq!(driver.base, driver.model, "a log that was closed is complete");
             for _ in 0..random.random_range(1..200) {
                 driver.request(&log, random);
                 driver.model.check_read(&log, random);

@@ -36,9 +36,6 @@ const VARYING_FIELDS: [&str; 14] = [
     "storageVersion",
 ];
 
-/// MetaStore's error texts for unimplemented features.
-const UNIMPLEMENTED: [&str; 2] = ["is not implemented by MetaStore yet", "unknown service"];
-
 /// The prefixes of JSON parse errors, in etcd and in MetaStore.
 const PARSE_ERRORS: [&str; 4] =
     ["proto:", "invalid character ", "unexpected EOF", "malformed JSON: "];
@@ -140,10 +137,6 @@ pub async fn compare(etcd: &Member, ours: &Member, requests: &[HttpRequest]) {
     let mut differences = String::new();
     for request in requests {
         let (expected, actual) = tokio::join!(etcd.send(request), ours.send(request));
-        if UNIMPLEMENTED.iter().any(|text| actual.contains(text)) {
-            eprintln!("skipped, not implemented in MetaStore: {}", request.target);
-            continue;
-        }
         if expected != actual {
             differences.push_str(&format!(
                 "\n== {} {} {:?} {}\netcd: {expected}\nours: {actual}\n",

@@ -79,7 +79,7 @@ async fn a_variable_and_a_flag_for_one_option_conflict() {
 
 pub fn connect(member: &Member) -> TcpStream {
     let stream = TcpStream::connect(member.address()).unwrap();
-    stream.set_read_timeout(Some(READ_TIMEOUT)).unwrap();
+    stream.set_read_timeout(Some(metastore_tests::deadline(READ_TIMEOUT))).unwrap();
     stream
 }
 
@@ -132,13 +132,10 @@ async fn malformed_http2_does_not_affect_other_clients() {
             // The server may close the connection while we are sending.
             let _ = stream.write_all(attack);
             let _ = stream.shutdown(std::net::Shutdown::Write);
-            let mut response = Vec::new();
-            let start = Instant::now();
-            let ended = stream.read_to_end(&mut response);
-            assert!(
-                start.elapsed() < READ_TIMEOUT || ended.is_err(),
-                "attack {number}: the server never stops sending"
-            );
+            let mut response = stream.take(1 << 20);
+            let error = response.read_to_end(&mut Vec::new()).err().map(|error| error.kind());
+            assert!(response.limit() > 0, "attack {number}: the server never stops sending");
+            assert_ne!(error, Some(std::io::ErrorKind::WouldBlock), "attack {number}: it hangs");
             let (pair, _) = client.get("a").await.unwrap();
             assert_eq!(pair.unwrap().value, "1", "after attack {number}");
         }

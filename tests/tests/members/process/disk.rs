@@ -147,9 +147,7 @@ async fn assert_log_damage_is_rejected_or_harmless(damage: fn(&Path)) {
             assert!(!status.success(), "{status}");
             let log = member.log();
             assert!(!log.contains("panicked at"), "it panicked:\n{log}");
-            let words = ["log", "segment", "wal", "checksum", "corrupt", "crc"];
-            let lower = log.to_lowercase();
-            assert!(words.iter().any(|word| lower.contains(word)), "no reason in the log:\n{log}");
+            assert!(log.contains("member/log/"), "the corrupt file is not named:\n{log}");
             return;
         }
         if let Ok((_, revision)) = client.get("k0").await {

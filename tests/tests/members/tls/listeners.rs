@@ -260,18 +260,12 @@ async fn a_header_bomb_is_harmless() {
     frame.extend(block);
     // The server may hang up before it has read everything.
     let _ = stream.write_all(&frame).await;
-    let mut bytes = vec![0; 1024];
     let response = tokio::time::timeout(deadline(TIMEOUT), async {
-        loop {
-            match stream.read(&mut bytes).await {
-                Ok(read) if read > 0 && !contains(&bytes[..read], b":status") => {
-                    // RST_STREAM, GOAWAY, or HEADERS with an error.
-                    if bytes[..read].windows(4).any(|head| matches!(head[3], 3 | 7 | 1)) {
-                        return;
-                    }
-                }
-                _ => return,
-            }
+        // Skip frames until the connection closes, or HEADERS, RST_STREAM or GOAWAY arrives.
+        let mut header = [0; 9];
+        while stream.read_exact(&mut header).await.is_ok() && !matches!(header[3], 1 | 3 | 7) {
+            let length = u16::from_be_bytes([header[1], header[2]]);
+            let _ = stream.read_exact(&mut vec![0; length.into()]).await;
         }
     })
     .await;
