@@ -704,11 +704,14 @@ impl Simulation {
         self.shared.changes.stop.store(true, Ordering::Relaxed);
         self.shared.stop.store(true, Ordering::Relaxed);
         // All other references are held by clients.
-        self.step_until("the clients exit", |sim| Arc::strong_count(&sim.shared) == 1)?;
+        self.step_until("the clients exit and their watches catch up", |sim| {
+            Arc::strong_count(&sim.shared) == 1
+        })?;
         self.step_until("all leases have expired", |sim| sim.shared.lease_expiries.alive() == 0)?;
         self.shared.lease_expiries.check()?;
         let members = self.wait_converged()?;
         self.compare_members(&members)?;
+        self.write_through(&members)?;
         let removed = self.check_member_list(members[0])?;
         self.wait_removed_members_exit(&members, &removed)?;
         self.check_history(members[0])
@@ -742,6 +745,19 @@ impl Simulation {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Waits until a write through each of these members has succeeded.
+    fn write_through(&mut self, members: &[u64]) -> Result<(), String> {
+        let written = self.invoke_all(members, |member| {
+            Box::pin(async move {
+                let (request, root) = (pb::LeaseCheckpointRequest::default(), clients::root());
+                while member.keyspace.propose(request.clone(), &root).await.is_err() {
+                    tokio::time::sleep(Duration::from_millis(10)).await;
+                }
+            })
+        });
+        written.map(drop)
     }
 
     fn highest_term(&mut self) -> Result<u64, String> {
@@ -949,14 +965,7 @@ fn transfers_during_snapshots(seed: u64) -> Result<String, String> {
         let started = simulation.tick;
         simulation.step_for(TRANSFER_TIMEOUT.as_millis() as u64)?;
         // All clients of the workload can be waiting for the paused member, so their writes do not show the recovery.
-        simulation.invoke_all(&[leader], |member| {
-            Box::pin(async move {
-                let (request, root) = (pb::LeaseCheckpointRequest::default(), clients::root());
-                while member.keyspace.propose(request.clone(), &root).await.is_err() {
-                    tokio::time::sleep(Duration::from_millis(10)).await;
-                }
-            })
-        })?;
+        simulation.write_through(&[leader])?;
         let catch_up = |member: Arc<Server>| -> BoxFuture<'static, _> {
             Box::pin(async move { member.replication.catch_up_with_leader().await })
         };
