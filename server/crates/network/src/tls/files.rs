@@ -45,7 +45,8 @@ impl FileStamp {
         let Ok(seconds) = u64::try_from(metadata.changed.0) else {
             return true;
         };
-        let changed = SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
+        // Rounded up.
+        let changed = SystemTime::UNIX_EPOCH + Duration::from_secs(seconds + 1);
         now.duration_since(changed).is_ok_and(|age| age > SETTLED_AFTER)
     }
 }
