@@ -108,7 +108,9 @@ pub fn lines(
             None => drop(leaves.insert("value".into(), printable(&pair.value))),
         }
         // Controllers rewrite the status, and the annotation repeats the other fields.
-        leaves.retain(|path, _| !path.starts_with(".status") && !path.ends_with(LAST_APPLIED));
+        leaves.retain(|path, _| {
+            path.split(['.', '[']).nth(1) != Some("status") && !path.ends_with(LAST_APPLIED)
+        });
         leaves
     };
     let (old, new) = (leaves(present), leaves(written));
