@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use metastore_keyspace::Proposal;
+use metastore_keyspace::{Keyspace, Proposal};
 use metastore_keyspace::auth::Credentials;
 use metastore_member::Member as Server;
 use metastore_proto::RequestError;

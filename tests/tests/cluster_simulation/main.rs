@@ -936,7 +936,7 @@ fn run_scenario(seed: u64) -> Result<String, String> {
         0 => transfers_during_snapshots(seed),
         5 if seed % ROCKSDB_ONE_IN == 1 => response_lost_in_a_snapshot(seed),
         1 | 4 | 7 => damage::damage_with_faults(seed),
-        2 if seed % 5 < 2 => damage::loss_with_any_damage(seed, seed / 45),
+        2 if seed % 5 < 2 => damage::loss_with_any_damage(seed, seed / 45 + seed % 5),
         2 if seed % 5 == 2 => damage::corrupt_leader_snapshot(seed),
         _ => Simulation::new(seed, FAULTS).run(),
     }
