@@ -93,7 +93,7 @@ pub fn bootstrap_command(identity: &Identity) -> Option<Bootstrap> {
             .seeds
             .iter()
             .map(|seed| MemberRecord {
-                id: seed.id,
+                id: seed.id.0,
                 // A member only counts as started once it has published its own name.
                 name: String::new(),
                 peer_urls: seed.peer_urls.clone(),

@@ -22,6 +22,7 @@ use metastore_network::ListenUrl;
 use metastore_options::{
     ClusterState, Config, ConfigError, DiscoverySettings, InitialCluster, same_addresses,
 };
+use metastore_proto::MemberId;
 use metastore_proto::version::Version;
 
 use crate::discovery::{DiscoveryError, dns, registry};
@@ -144,7 +145,7 @@ fn seeds_of(cluster: &InitialCluster, token: &str) -> Vec<SeedMember> {
 /// Registers with the discovery service and waits for the other members.
 async fn discover(
     discovery: &DiscoverySettings,
-    local_id: u64,
+    local_id: MemberId,
     cluster: &InitialCluster,
 ) -> Result<Vec<SeedMember>, BootstrapError> {
     let discovered = registry::join(discovery, local_id, &cluster.to_string()).await?;
@@ -163,7 +164,7 @@ async fn discover(
 async fn check_not_bootstrapped(
     config: &Config,
     dialer: &PeerDialer,
-    local_id: u64,
+    local_id: MemberId,
     seeds: &[SeedMember],
 ) -> Result<(), BootstrapError> {
     let peers = seeds.iter().filter(|seed| seed.id != local_id);
@@ -179,7 +180,7 @@ async fn check_not_bootstrapped(
         return Ok(());
     };
     let started =
-        members.iter().any(|member| member.id == local_id && !member.client_urls.is_empty());
+        members.iter().any(|member| member.id == local_id.0 && !member.client_urls.is_empty());
     if started {
         return Err(BootstrapError::Configuration(format!(
             "member {local_id:x} has already been bootstrapped (name \"{}\"): its data directory is gone; \
@@ -275,13 +276,13 @@ fn identity_from_members(
     }
     Ok(Identity {
         cluster_id,
-        member_id: local.id,
+        member_id: MemberId(local.id),
         forms_cluster: false,
         log_exists: false,
         seeds: members
             .iter()
             .map(|member| SeedMember {
-                id: member.id,
+                id: MemberId(member.id),
                 name: member.name.clone(),
                 peer_urls: member.peer_urls.clone(),
                 is_learner: member.is_learner,
@@ -324,10 +325,10 @@ fn name_of<'a>(
 /// Checks that the cluster's version is compatible with this binary. At least one member must report it.
 async fn check_versions(
     dialer: &PeerDialer,
-    local_id: u64,
+    local_id: MemberId,
     members: &[HttpMember],
 ) -> Result<(), BootstrapError> {
-    let others = || members.iter().filter(|member| member.id != local_id);
+    let others = || members.iter().filter(|member| member.id != local_id.0);
     let requests = futures::future::join_all(others().map(|member| fetch_version(dialer, member)));
     let versions = requests.await;
     let requests = others().map(|member| fetch_from(dialer, member, DOWNGRADE_ENABLED_PATH));

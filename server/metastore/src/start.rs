@@ -35,9 +35,9 @@ use metastore_member::{LogObserver, Member, StateMachine, repair, reserve, tasks
 use metastore_mirror::Mirror;
 use metastore_network::ListenUrl;
 use metastore_options::Config;
-use metastore_proto::LogIndex;
 use metastore_proto::internal::MembershipCommand;
 use metastore_proto::internal::membership_command::Change;
+use metastore_proto::{LogIndex, MemberId};
 use metastore_raft_log::{LogIdentity, LogOptions, RaftLog, RealDisk};
 use metastore_store::HashKv;
 use metastore_telemetry::log::Level;
@@ -346,7 +346,7 @@ impl Data {
         }
         let forms_cluster = assemble::forms_cluster(&identity, &log, health);
         if forms_cluster {
-            let voters: BTreeSet<u64> = identity.seeds.iter().map(|seed| seed.id).collect();
+            let voters: BTreeSet<MemberId> = identity.seeds.iter().map(|seed| seed.id).collect();
             metastore_consensus::form_cluster(&log, identity.member_id, voters)?;
         }
         if let Some(reason) = state_machine.directory.current().check_binary_version() {
@@ -369,7 +369,7 @@ fn open_log(
 ) -> Result<RaftLog, RepairError> {
     let log_directory = assemble::log_directory(config);
     let log_identity =
-        LogIdentity { cluster_id: identity.cluster_id, member_id: identity.member_id };
+        LogIdentity { cluster_id: identity.cluster_id, member_id: identity.member_id.0 };
     let options = LogOptions { observer: Some(Arc::new(LogObserver)), ..LogOptions::default() };
     let storage = Storage {
         engines,
@@ -390,7 +390,7 @@ fn open_log(
 fn force_new_cluster(
     log: &RaftLog,
     state_machine: &StateMachine,
-    member_id: u64,
+    member_id: MemberId,
 ) -> std::io::Result<()> {
     metastore_consensus::align_log(log, state_machine, member_id)?;
     if log.state().last.is_none() {
@@ -403,7 +403,7 @@ fn force_new_cluster(
         "forcing a new cluster: this member becomes the only one, the others are removed"
     );
     let command = MembershipCommand {
-        change: Some(Change::ForceSingle(member_id)),
+        change: Some(Change::ForceSingle(member_id.0)),
         ..MembershipCommand::default()
     };
     metastore_consensus::force_single_member(log, member_id, command.encode_to_vec().into())

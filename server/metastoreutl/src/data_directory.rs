@@ -99,7 +99,7 @@ impl OpenDirectory {
         let log = RaftLog::open_inline(
             Arc::new(RealDisk),
             &log_directory,
-            LogIdentity { cluster_id: identity.cluster_id, member_id: identity.member_id },
+            LogIdentity { cluster_id: identity.cluster_id, member_id: identity.member_id.0 },
             LogOptions::default(),
         )?;
         if let Some(problem) = Health::open(&member_directory, Vec::new())?.problem() {

@@ -15,6 +15,7 @@ use metastore_etcd_files::format::digest::DigestCheck;
 use metastore_etcd_files::format::{BoltFile, digest};
 use metastore_etcd_files::import::{NewMember, RestoredAuth, Target, import};
 use metastore_options::InitialCluster;
+use metastore_proto::MemberId;
 use metastore_proto::internal::MemberRecord;
 
 use super::{EXIT_ERROR, Failure, MemberArguments, RestoreArguments, progress};
@@ -138,7 +139,7 @@ pub(super) fn reject_existing(
 
 /// The identity of the restored cluster, from the command line.
 pub(super) struct Restored {
-    pub member_id: u64,
+    pub member_id: MemberId,
     pub cluster_id: u64,
     /// Sorted by id, like the log entries that add them.
     pub members: Vec<MemberRecord>,
@@ -183,7 +184,7 @@ impl Restored {
             .members
             .iter()
             .map(|(name, urls)| MemberRecord {
-                id: identity::member_id(urls, token),
+                id: identity::member_id(urls, token).0,
                 name: name.clone(),
                 peer_urls: urls.iter().map(ToString::to_string).collect(),
                 client_urls: Vec::new(),
@@ -193,7 +194,7 @@ impl Restored {
         members.sort_by_key(|member| member.id);
         Ok(Self {
             member_id: identity::member_id(local_urls, token),
-            cluster_id: identity::cluster_id(members.iter().map(|member| member.id)),
+            cluster_id: identity::cluster_id(members.iter().map(MemberRecord::id)),
             members,
             revision_bump,
         })
@@ -206,7 +207,7 @@ impl Restored {
     ) -> Result<NewMember, Failure> {
         let members = self.members.iter().cloned();
         let directory = Directory {
-            members: members.map(|member| (member.id, member)).collect(),
+            members: members.map(|member| (member.id(), member)).collect(),
             cluster_version: read_members(database)?.cluster_version,
             ..Directory::default()
         };

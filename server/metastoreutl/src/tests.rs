@@ -12,6 +12,7 @@ use metastore_etcd_files::etcd_directory::seeds;
 use metastore_etcd_files::export::{FileReceiver, export};
 use metastore_etcd_files::format::BoltFile;
 use metastore_etcd_files::import::{NewMember, RestoredAuth, Target, auth_rows, import};
+use metastore_proto::MemberId;
 use metastore_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, LeaseCheckpoint, LeaseCheckpointRequest,
     LeaseGrantRequest, PutRequest,
@@ -123,7 +124,7 @@ impl FileReceiver for FileWriter {
 fn new_member() -> NewMember {
     let mut directory = Directory::default();
     directory.members.insert(
-        7,
+        MemberId(7),
         MemberRecord {
             id: 7,
             name: "one".to_owned(),
@@ -135,7 +136,7 @@ fn new_member() -> NewMember {
     NewMember {
         identity: Identity {
             cluster_id: 9,
-            member_id: 7,
+            member_id: MemberId(7),
             forms_cluster: false,
             log_exists: true,
             seeds: seeds(&directory),

@@ -24,9 +24,9 @@ use std::time::{Duration, Instant};
 use futures::future::BoxFuture;
 use metastore_consensus::ConsensusStatus;
 use metastore_member::Member as Server;
-use metastore_proto::etcdserverpb as pb;
 use metastore_proto::internal::MemberRecord;
 use metastore_proto::internal::membership_command::Change as MemberChange;
+use metastore_proto::{MemberId, etcdserverpb as pb};
 use metastore_tests::history::{Action, Change, History};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -377,6 +377,7 @@ impl Simulation {
     /// Requests a leadership transfer on every running member. Only the leader acts on it.
     fn transfer_leadership(&mut self, to: u64) {
         self.record(format!("transfer the leadership to {to}"));
+        let to = MemberId(to);
         for id in self.running() {
             drop(self.spawn_on(id, move |member| {
                 let consensus = member.replication.consensus.clone();
@@ -632,7 +633,7 @@ impl Simulation {
     fn wait_for_leader(&mut self) -> Result<u64, String> {
         self.step_writes(PROGRESS_WRITES)?;
         let leaders = self.invoke_all(&self.running(), |member| {
-            Box::pin(async move { member.replication.leader() })
+            Box::pin(async move { member.replication.leader().map(|id| id.0) })
         })?;
         leaders.into_iter().flatten().next().ok_or_else(|| "no member knows a leader".to_owned())
     }
@@ -761,7 +762,7 @@ impl Simulation {
             let states = self.invoke_all(&running, |member| {
                 Box::pin(async move {
                     let directory = member.directory.current();
-                    let voters = directory.voters().map(|member| member.id);
+                    let voters = directory.voters().map(MemberRecord::id);
                     (member.replication.consensus.status(), voters.collect::<BTreeSet<_>>())
                 })
             })?;
@@ -773,7 +774,8 @@ impl Simulation {
                 .filter(|(id, status)| status.is_leader && voters[id] == status.voters)
                 .map(|(_, status)| status);
             if let Some(leader) = leaders.max_by_key(|status| status.term) {
-                let members: Vec<u64> = leader.voters.union(&leader.learners).copied().collect();
+                let members: Vec<u64> =
+                    leader.voters.union(&leader.learners).map(|id| id.0).collect();
                 let equal = |id| {
                     states.get(id).is_some_and(|status| {
                         status.last_log == leader.last_log && status.applied == leader.last_log
@@ -807,25 +809,27 @@ impl Simulation {
 
     /// Checks that the member list matches Raft's membership and reflects every acknowledged change. Returns the
     /// removed members.
-    fn check_member_list(&mut self, member: u64) -> Result<BTreeSet<u64>, String> {
+    fn check_member_list(&mut self, member: u64) -> Result<BTreeSet<MemberId>, String> {
         let mut replies = self.invoke_all(&[member], |member| {
             Box::pin(
                 async move { (member.directory.current(), member.replication.consensus.status()) },
             )
         })?;
         let (directory, status) = replies.remove(0);
-        let voters: BTreeSet<u64> = directory.voters().map(|member| member.id).collect();
+        let voters: BTreeSet<MemberId> = directory.voters().map(MemberRecord::id).collect();
         let learners = directory.members.values().filter(|member| member.is_learner);
-        let learners: BTreeSet<u64> = learners.map(|member| member.id).collect();
+        let learners: BTreeSet<MemberId> = learners.map(MemberRecord::id).collect();
         if voters != status.voters || learners != status.learners {
             return Err(format!("{directory:?} does not match {status:?}"));
         }
-        let was_added = |id| directory.members.contains_key(id) || directory.removed.contains(id);
+        let was_added = |id| directory.members.contains_key(&id) || directory.removed.contains(&id);
         for change in &*self.shared.changes.acknowledged.lock() {
             let done = match change {
-                MemberChange::Add(member) => was_added(&member.id),
-                MemberChange::Promote(id) => voters.contains(id) || directory.removed.contains(id),
-                MemberChange::Remove(id) => directory.removed.contains(id),
+                MemberChange::Add(member) => was_added(member.id()),
+                MemberChange::Promote(id) => {
+                    voters.contains(&MemberId(*id)) || directory.removed.contains(&MemberId(*id))
+                }
+                MemberChange::Remove(id) => directory.removed.contains(&MemberId(*id)),
                 MemberChange::ForceSingle(_) => false,
             };
             if !done {
@@ -839,16 +843,16 @@ impl Simulation {
     fn wait_removed_members_exit(
         &mut self,
         members: &[u64],
-        removed: &BTreeSet<u64>,
+        removed: &BTreeSet<MemberId>,
     ) -> Result<(), String> {
         let others: Vec<u64> =
-            self.running().into_iter().filter(|id| removed.contains(id)).collect();
+            self.running().into_iter().filter(|id| removed.contains(&MemberId(*id))).collect();
         let states = self.invoke_all(&others, |member| {
             Box::pin(async move { member.replication.consensus.status() })
         })?;
         let knows_current_member = |status: &ConsensusStatus| {
             let mut known = status.voters.union(&status.learners);
-            known.any(|id| members.contains(id))
+            known.any(|id| members.contains(&id.0))
         };
         let must_exit: Vec<u64> = others
             .into_iter()
@@ -1104,7 +1108,7 @@ fn a_cluster_whose_log_was_purged_grows_from_one_member_to_five() {
         let sent = simulation.invoke_all(&leaders, |member| {
             Box::pin(async move {
                 let counters = member.replication.consensus.counters();
-                let next = counters.peers.get(&(member.replication.member_id + 1));
+                let next = counters.peers.get(&MemberId(member.replication.member_id.0 + 1));
                 next.map_or(0, |next| next.snapshots_sent.buckets.iter().sum::<u64>())
             })
         })?;

@@ -7,7 +7,6 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use metastore_keyspace::auth::Credentials;
 use metastore_member::scrub::ScrubRate;
-use metastore_proto::RequestError;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::alarm_request::AlarmAction;
 use metastore_proto::etcdserverpb::{
@@ -16,6 +15,7 @@ use metastore_proto::etcdserverpb::{
     MoveLeaderResponse, SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
 };
 use metastore_proto::v1::{ScrubRequest, ScrubResponse};
+use metastore_proto::{MemberId, RequestError};
 use metastore_telemetry::log::Level;
 use metastore_telemetry::metrics::METRICS;
 use metastore_telemetry::recent::event;
@@ -52,7 +52,7 @@ pub async fn alarm(call: &Call, request: AlarmRequest) -> Result<AlarmResponse, 
 }
 
 pub async fn status(call: &Call, request: StatusRequest) -> Result<StatusResponse, Status> {
-    Ok(call.member().status_of(request.member).await?)
+    Ok(call.member().status_of(MemberId(request.member)).await?)
 }
 
 pub async fn defragment(
@@ -61,7 +61,8 @@ pub async fn defragment(
 ) -> Result<DefragmentResponse, Status> {
     // Spawned so that it continues if the client disconnects.
     let member = Arc::clone(call.member());
-    let work = tokio::spawn(async move { member.defragment_member(request.member).await });
+    let work =
+        tokio::spawn(async move { member.defragment_member(MemberId(request.member)).await });
     let outcome = work.await.unwrap_or(Err(EtcdError::Stopped.into()));
     if let Err(error) = outcome {
         tracing::warn!(%error, "failed to defragment");
@@ -117,7 +118,7 @@ pub async fn move_leader(
     call: &Call,
     MoveLeaderRequest { target_id, member }: MoveLeaderRequest,
 ) -> Result<MoveLeaderResponse, Status> {
-    call.member().move_leader_from(member, target_id).await?;
+    call.member().move_leader_from(MemberId(member), MemberId(target_id)).await?;
     // etcd leaves the header out here.
     Ok(MoveLeaderResponse { header: None })
 }

@@ -51,12 +51,12 @@ impl CommitCheck {
         let before = self.0.take();
         let is_confirmed = leadership.is_confirmed(role);
         let is_idle = is_confirmed && committed == leadership.last_log();
-        if is_idle || role.sole_voter || leadership.leader() != Some(options.member_id) {
+        if is_idle || role.sole_voter || leadership.leader() != Some(options.member_id.0) {
             return None;
         }
         let membership = leadership.membership();
         let failures = |voter| counters.peer(voter).replication_failures.load(Ordering::Relaxed);
-        let others = membership.voter_ids().filter(|voter| *voter != options.member_id);
+        let others = membership.voter_ids().filter(|voter| *voter != options.member_id.0);
         let mut stall = before
             .filter(|stall| (stall.term, stall.committed) == (role.term, committed))
             .unwrap_or_else(|| Stall {
@@ -91,7 +91,7 @@ pub(crate) async fn step_down(
     contact: &Contact,
 ) {
     let membership = leadership.membership();
-    let Some(other) = membership.voter_ids().find(|voter| *voter != options.member_id) else {
+    let Some(other) = membership.voter_ids().find(|voter| *voter != options.member_id.0) else {
         return;
     };
     tracing::warn!(term, "stepping down: a quorum responds to heartbeats, but appends fail");

@@ -9,7 +9,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bytes::Bytes;
-use metastore_proto::{LogIndex, Term};
+use metastore_proto::{LogIndex, MemberId, Term};
 use metastore_raft_log::LogState;
 use openraft::Precondition;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -271,7 +271,7 @@ impl Consensus {
         let inner = &*self.inner;
         let is_sole_voter = {
             let membership = inner.leadership.membership();
-            membership.voter_ids().eq([inner.options.member_id])
+            membership.voter_ids().eq([inner.options.member_id.0])
         };
         if is_sole_voter {
             self.campaign().await;
@@ -352,7 +352,7 @@ impl Consensus {
 
     /// Checks, without calling the core, that this member is a leader with a valid lease. On failure, returns the
     /// leader to redirect to.
-    async fn wait_confirmed(&self) -> Result<(), Option<u64>> {
+    async fn wait_confirmed(&self) -> Result<(), Option<MemberId>> {
         self.wait_leader_ready(Leadership::is_confirmed).await
     }
 
@@ -363,7 +363,7 @@ impl Consensus {
     async fn wait_leader_ready(
         &self,
         ready: impl Fn(&Leadership, Role) -> bool,
-    ) -> Result<(), Option<u64>> {
+    ) -> Result<(), Option<MemberId>> {
         let leadership = &self.inner.leadership;
         let role = leadership.role();
         if !role.is_leader {
@@ -390,8 +390,8 @@ impl Consensus {
     }
 
     /// The leader to redirect to. Never this member, which has just rejected the request.
-    fn other_leader(&self) -> Option<u64> {
-        self.inner.leadership.leader().filter(|leader| *leader != self.inner.options.member_id)
+    fn other_leader(&self) -> Option<MemberId> {
+        self.leader().filter(|leader| *leader != self.inner.options.member_id)
     }
 
     /// Adds, promotes or removes one member. `command` reaches the state machine in the same entry. Times out after
@@ -412,7 +412,7 @@ impl Consensus {
         let before = inner.leadership.membership();
         // A removed leader keeps its role briefly so that its followers learn of the removal. It must not change the
         // membership meanwhile: openraft assumes that this cannot happen.
-        if !before.voter_ids().any(|id| id == inner.options.member_id) {
+        if !before.voter_ids().any(|id| id == inner.options.member_id.0) {
             return Err(ChangeError::NotLeader { leader: None });
         }
         // An unapplied membership may still be lost, so do not validate the change against it.
@@ -515,8 +515,8 @@ impl Consensus {
     }
 
     /// Returns [`ConsensusStatus::leader`] without copying the rest of the status.
-    pub fn leader(&self) -> Option<u64> {
-        self.inner.leadership.leader()
+    pub fn leader(&self) -> Option<MemberId> {
+        self.inner.leadership.leader().map(MemberId)
     }
 
     /// Whether this member is the leader and is in contact with a quorum.
@@ -544,7 +544,7 @@ impl Consensus {
     /// Whether a member can be promoted without stalling writes: it has everything the leader's log had one to two
     /// election timeouts ago. (etcd requires 90% of the leader's index.) Returns `None` if this member is not the
     /// leader or is not replicating to it.
-    pub fn has_caught_up(&self, member: u64) -> Option<bool> {
+    pub fn has_caught_up(&self, member: MemberId) -> Option<bool> {
         if member == self.inner.options.member_id {
             return self.is_leader().then_some(true);
         }
@@ -552,8 +552,8 @@ impl Consensus {
     }
 
     /// The voters of the latest membership in the log, committed or not.
-    pub fn voters(&self) -> BTreeSet<u64> {
-        self.inner.leadership.membership().voter_ids().collect()
+    pub fn voters(&self) -> BTreeSet<MemberId> {
+        self.inner.leadership.membership().voter_ids().map(MemberId).collect()
     }
 
     /// Reads and verifies the whole log on disk, calling `throttle` with the size of each read. Blocks.
@@ -585,7 +585,11 @@ impl Consensus {
     /// # Errors
     /// [`TransferError::NotLeader`], `BadTarget` or `Unreachable` if the transfer did not start. `TimedOut` or
     /// `Stopped` if it did not finish.
-    pub async fn transfer_leader(&self, to: u64, timeout: Duration) -> Result<(), TransferError> {
+    pub async fn transfer_leader(
+        &self,
+        to: MemberId,
+        timeout: Duration,
+    ) -> Result<(), TransferError> {
         let inner = &*self.inner;
         let started = Instant::now();
         if !inner.leadership.role().is_leader {
@@ -594,7 +598,7 @@ impl Consensus {
         if to == inner.options.member_id {
             return Ok(());
         }
-        let voters: BTreeSet<u64> = inner.leadership.membership().voter_ids().collect();
+        let voters = self.voters();
         if !voters.contains(&to) {
             return Err(TransferError::BadTarget(to));
         }
@@ -603,7 +607,7 @@ impl Consensus {
             Err(_) => return Err(TransferError::TimedOut(timeout)),
         }
         inner.leadership.begin_transfer(inner.leadership.role().term);
-        inner.raft.trigger().transfer_leader(to).await.map_err(|_| TransferError::Stopped)?;
+        inner.raft.trigger().transfer_leader(to.0).await.map_err(|_| TransferError::Stopped)?;
         let remaining = timeout.saturating_sub(started.elapsed());
         match tokio::time::timeout(remaining, self.wait_for_leader(to)).await {
             Ok(result) => result,
@@ -616,7 +620,7 @@ impl Consensus {
 
     /// Aborts a failed transfer. openraft rejects writes until there is a new leader, so this member steps down and
     /// campaigns. The others no longer honour the old leader's lease.
-    async fn abort_transfer(&self, to: u64) {
+    async fn abort_transfer(&self, to: MemberId) {
         let inner = &*self.inner;
         let role = inner.leadership.role();
         if !role.is_leader {
@@ -626,7 +630,7 @@ impl Consensus {
             to = format_args!("{to:x}"),
             "leadership transfer failed; starting a new election"
         );
-        let vote = RaftVote::new(role.term + 1, to);
+        let vote = RaftVote::new(role.term + 1, to.0);
         let mut request =
             VoteRequest::new(vote, inner.leadership.last_log().map(position_to_log_id));
         request.leadership_transfer = true;
@@ -637,7 +641,7 @@ impl Consensus {
     }
 
     /// Waits until a responsive voter is within [`TRANSFER_LAG_MAX`] entries of the leader.
-    async fn wait_caught_up(&self, member: u64) -> Result<(), TransferError> {
+    async fn wait_caught_up(&self, member: MemberId) -> Result<(), TransferError> {
         let inner = &*self.inner;
         let mut changes = inner.raft.data_metrics();
         loop {
@@ -659,9 +663,9 @@ impl Consensus {
         }
     }
 
-    async fn wait_for_leader(&self, member: u64) -> Result<(), TransferError> {
+    async fn wait_for_leader(&self, member: MemberId) -> Result<(), TransferError> {
         let mut changes = self.inner.raft.server_metrics();
-        while self.inner.leadership.role().leader != Some(member) {
+        while self.inner.leadership.role().leader != Some(member.0) {
             changes.changed().await.map_err(|_| TransferError::Stopped)?;
         }
         Ok(())
@@ -674,12 +678,12 @@ impl Consensus {
     /// may have been, so retry only idempotent calls.
     pub async fn call_peer(
         &self,
-        to: u64,
+        to: MemberId,
         method: u32,
         body: Bytes,
         deadline: Duration,
     ) -> Result<Bytes, PeerError> {
-        self.inner.peers.call(to, method, body, deadline).await
+        self.inner.peers.call(to.0, method, body, deadline).await
     }
 
     /// Stops the core, the transport and the apply thread, and closes the log. Does not transfer leadership. Calls in
@@ -726,7 +730,7 @@ impl MembershipChange {
     fn apply(self, before: &StoredMembership) -> Result<Membership, ChangeError> {
         let mut voters: BTreeSet<u64> = before.voter_ids().collect();
         let mut learners: BTreeSet<u64> = before.membership().learner_ids().collect();
-        let exists = |member| voters.contains(&member) || learners.contains(&member);
+        let exists = |MemberId(member)| voters.contains(&member) || learners.contains(&member);
         match self {
             Self::AddLearner(member) if exists(member) => {
                 return Err(ChangeError::Exists(member));
@@ -735,17 +739,17 @@ impl MembershipChange {
                 return Err(ChangeError::NotFound(member));
             }
             Self::AddLearner(member) => {
-                learners.insert(member);
+                learners.insert(member.0);
             }
             Self::Promote(member) => {
-                if !learners.remove(&member) {
+                if !learners.remove(&member.0) {
                     return Err(ChangeError::NotLearner(member));
                 }
-                voters.insert(member);
+                voters.insert(member.0);
             }
             Self::Remove(member) => {
-                learners.remove(&member);
-                voters.remove(&member);
+                learners.remove(&member.0);
+                voters.remove(&member.0);
                 if voters.is_empty() {
                     return Err(ChangeError::LastVoter);
                 }

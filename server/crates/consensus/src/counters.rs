@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use metastore_proto::MemberId;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -160,7 +161,7 @@ impl Counters {
                         snapshots_sent: peer.snapshots_sent.read(),
                         snapshots_received: peer.snapshots_received.read(),
                     };
-                    (*member, values)
+                    (MemberId(*member), values)
                 })
                 .collect(),
         }
@@ -189,7 +190,7 @@ pub struct CounterValues {
     /// Peer connections rejected because of a wrong cluster ID, a wrong target or a removed sender.
     pub connections_rejected: u64,
     /// Per-peer counters, by member ID.
-    pub peers: BTreeMap<u64, PeerCounterValues>,
+    pub peers: BTreeMap<MemberId, PeerCounterValues>,
 }
 
 /// Counters for one peer.

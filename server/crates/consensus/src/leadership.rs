@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use metastore_proto::Term;
+use metastore_proto::{MemberId, Term};
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::{RaftDataMetrics, RaftServerMetrics};
@@ -271,14 +271,15 @@ impl Leadership {
         let role = self.role();
         let leader = self.leader_of(role);
         let membership = self.membership();
-        let voters: BTreeSet<u64> = membership.voter_ids().collect();
-        let learners: BTreeSet<u64> = membership.membership().learner_ids().collect();
+        let voters: BTreeSet<MemberId> = membership.voter_ids().map(MemberId).collect();
+        let learners: BTreeSet<MemberId> =
+            membership.membership().learner_ids().map(MemberId).collect();
         let data = self.data.borrow_watched();
         ConsensusStatus {
             term: Term(role.term),
-            leader,
+            leader: leader.map(MemberId),
             is_leader: role.is_leader && leader == Some(self.member),
-            is_learner: learners.contains(&self.member),
+            is_learner: learners.contains(&MemberId(self.member)),
             committed: data.local_committed.map(position),
             applied: self.applied.position(),
             last_log: data.last_log.map(position),
@@ -336,7 +337,7 @@ impl Leadership {
 
     /// Whether a member has everything this leader's log had one to two election timeouts ago. Returns `None` if this
     /// member is not the leader or is not replicating to it.
-    pub(crate) fn is_caught_up(&self, member: u64) -> Option<bool> {
+    pub(crate) fn is_caught_up(&self, member: MemberId) -> Option<bool> {
         let progress = self.progress().into_iter().find(|peer| peer.id == member)?;
         let leader_state = self.leader_state.lock();
         leader_state.since?;
@@ -359,7 +360,7 @@ impl Leadership {
             .iter()
             .filter(|(member, _)| **member != self.member)
             .map(|(member, matched)| PeerProgress {
-                id: *member,
+                id: MemberId(*member),
                 matched: matched.map(position),
                 last_contact: data
                     .heartbeat

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use metastore_proto::MemberId;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::type_config::alias::InstantOf;
 use openraft::{Config, SnapshotPolicy, StepDownPolicy};
@@ -232,7 +233,7 @@ impl Node {
         ));
         let dialer = Arc::new(Dialer {
             health,
-            identity: Identity { cluster_id: options.cluster_id, member_id: options.member_id },
+            identity: Identity { cluster_id: options.cluster_id, member_id: options.member_id.0 },
             directory,
             handler,
             connector,
@@ -264,7 +265,7 @@ impl Node {
         let building = adapter.building();
         let single_member = adapter.single_member();
         let raft = RaftNode::new(
-            options.member_id,
+            options.member_id.0,
             config,
             NetworkFactory { peers: peers.clone() },
             LogAdapter::new(log.clone(), counters.clone()),
@@ -274,7 +275,7 @@ impl Node {
         .map_err(|error| StartError::Storage(error.to_string()))?;
         let contact = Arc::new(Contact::default());
         let leadership = Arc::new(Leadership::new(
-            options.member_id,
+            options.member_id.0,
             options.election_timeout,
             raft.server_metrics(),
             raft.data_metrics(),
@@ -283,7 +284,7 @@ impl Node {
         ));
         let (rounds, waiters) = ReadIndexRounds::new();
         let context = RoundContext {
-            member: options.member_id,
+            member: options.member_id.0,
             raft: raft.clone(),
             leadership: leadership.clone(),
             peers: peers.clone(),
@@ -296,7 +297,7 @@ impl Node {
         fatal.spawn("the standby connections", standby);
         let server = Arc::new(PeerServer {
             leader_loss: LeaderLoss {
-                member: options.member_id,
+                member: options.member_id.0,
                 raft: raft.clone(),
                 leadership: leadership.clone(),
                 dialer: dialer.clone(),
@@ -433,7 +434,7 @@ struct PeriodicWork {
     /// [`AppliedClock::payload_bytes`] when the last snapshot was triggered.
     snapshot_at_bytes: AtomicU64,
     sender: watch::Sender<ConsensusStatus>,
-    last_leader: Option<u64>,
+    last_leader: Option<MemberId>,
     last_ping: Instant,
     /// See [`Leadership::quorum_acked_at`].
     quorum_acked_at: (Option<InstantOf<TypeConfig>>, Option<Instant>),
@@ -485,7 +486,7 @@ impl PeriodicWork {
 
     fn confirm_recoveries(&self) {
         let Role { is_leader, term, .. } = self.leadership.role();
-        let vote = RaftVote::new_committed(term, self.options.member_id);
+        let vote = RaftVote::new_committed(term, self.options.member_id.0);
         for recovering in self.peers.take_recovering().into_iter().filter(|_| is_leader) {
             let (raft, peers) = (self.raft.clone(), self.peers.clone());
             let timeout = self.options.election_timeout;
@@ -546,7 +547,7 @@ impl PeriodicWork {
             return;
         }
         let peers = self.peers.clone();
-        let vote = RaftVote::new_committed(term, self.options.member_id);
+        let vote = RaftVote::new_committed(term, self.options.member_id.0);
         let timeout = self.options.election_timeout;
         tokio::spawn(async move {
             let sent_at = Instant::now();
@@ -662,7 +663,7 @@ impl PeriodicWork {
         }
         self.last_ping = Instant::now();
         for (member, _) in self.leadership.membership().nodes() {
-            if *member != self.options.member_id {
+            if *member != self.options.member_id.0 {
                 let (peers, member) = (self.peers.clone(), *member);
                 tokio::spawn(async move { peers.ping(member).await });
             }

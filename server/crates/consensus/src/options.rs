@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use metastore_proto::MemberId;
+
 use crate::recovery::StorageHealth;
 
 /// Applied entries between snapshots (etcd's `--snapshot-count`).
@@ -26,7 +28,7 @@ pub struct ConsensusOptions {
     /// The cluster ID. Peers from other clusters are rejected.
     pub cluster_id: u64,
     /// This member's ID.
-    pub member_id: u64,
+    pub member_id: MemberId,
     /// Interval between heartbeats; default 100 ms.
     pub heartbeat_interval: Duration,
     /// etcd's `--election-timeout` E; default 1 s. A follower campaigns between 5/4 E and 7/4 E after
@@ -61,7 +63,7 @@ pub struct ConsensusOptions {
 
 impl ConsensusOptions {
     /// Returns the default options for a member.
-    pub fn new(cluster_id: u64, member_id: u64) -> Self {
+    pub fn new(cluster_id: u64, member_id: MemberId) -> Self {
         let election_timeout = Duration::from_secs(1);
         Self {
             cluster_id,

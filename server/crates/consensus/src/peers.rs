@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use metastore_proto::MemberId;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 /// The error of a [`PeerHandler`]. The caller receives its message.
@@ -45,13 +46,13 @@ impl std::fmt::Display for PeerAddress {
 /// The application's replicated member list. It is consulted on every connect, so reads must be cheap.
 pub trait PeerDirectory: Send + Sync + 'static {
     /// A member's peer addresses, tried in order. Empty if unknown.
-    fn addresses(&self, member: u64) -> Vec<PeerAddress>;
+    fn addresses(&self, member: MemberId) -> Vec<PeerAddress>;
 
     /// Whether the member was removed from the cluster. If so, its connections are rejected with that reason.
-    fn is_removed(&self, member: u64) -> bool;
+    fn is_removed(&self, member: MemberId) -> bool;
 
     /// Whether it is currently a member.
-    fn is_member(&self, member: u64) -> bool;
+    fn is_member(&self, member: MemberId) -> bool;
 }
 
 /// A connection to another member.
@@ -70,7 +71,7 @@ pub trait PeerHandler: Send + Sync + 'static {
     /// another runtime.
     fn call(
         &self,
-        from: u64,
+        from: MemberId,
         method: u32,
         body: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, HandlerError>>;

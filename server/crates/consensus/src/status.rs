@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use metastore_proto::Term;
+use metastore_proto::{MemberId, Term};
 
 use crate::state_machine::LogPosition;
 
@@ -23,7 +23,7 @@ pub struct ConsensusStatus {
     pub term: Term,
     /// The leader, or `None` if it is unknown or has been out of contact for an election timeout. On the leader
     /// itself, that means contact with a quorum.
-    pub leader: Option<u64>,
+    pub leader: Option<MemberId>,
     /// Whether this member is the leader. False whenever `leader` is `None`.
     pub is_leader: bool,
     /// Whether this member is a learner.
@@ -35,16 +35,16 @@ pub struct ConsensusStatus {
     /// Last entry of the log.
     pub last_log: Option<LogPosition>,
     /// Voters of the latest membership in the log.
-    pub voters: BTreeSet<u64>,
+    pub voters: BTreeSet<MemberId>,
     /// Learners of the latest membership in the log.
-    pub learners: BTreeSet<u64>,
+    pub learners: BTreeSet<MemberId>,
 }
 
 /// A peer's replication progress, as seen by the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerProgress {
     /// The peer's ID.
-    pub id: u64,
+    pub id: MemberId,
     /// Last entry known to be in its log.
     pub matched: Option<LogPosition>,
     /// Time since its last response in this term, if any.

@@ -4,6 +4,8 @@
 use std::io;
 use std::sync::Arc;
 
+use metastore_proto::MemberId;
+
 use crate::apply::{AppliedClock, FatalReporter};
 use crate::entry_log::EntryLog;
 use crate::peers::PeerHandler;
@@ -49,7 +51,7 @@ pub fn invariants(
     state_machine: Arc<dyn StateMachine>,
     handler: Arc<dyn PeerHandler>,
 ) -> io::Result<Invariants> {
-    crate::align_log(&*log, &*state_machine, 0)?;
+    crate::align_log(&*log, &*state_machine, MemberId(0))?;
     let health = Arc::new(parking_lot::Mutex::new(None));
     Invariants::new(log, state_machine, Arc::new(FatalReporter::new(handler)), health)
 }

@@ -3,17 +3,24 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use metastore_proto::MemberId;
 use serde::{Deserialize, Serialize};
 
 use crate::metadata_file;
 
 const FILE_NAME: &str = "identity.json";
 
+/// Stores a member id as a plain JSON number.
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "MemberId")]
+struct StoredId(u64);
+
 /// A member of the initial cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SeedMember {
     /// The member ID.
-    pub id: u64,
+    #[serde(with = "StoredId")]
+    pub id: MemberId,
     /// The name from the command line.
     pub name: String,
     /// Peer URLs.
@@ -29,7 +36,8 @@ pub struct Identity {
     /// The cluster ID.
     pub cluster_id: u64,
     /// The member ID.
-    pub member_id: u64,
+    #[serde(with = "StoredId")]
+    pub member_id: MemberId,
     /// Whether this is a founding member, which bootstraps the cluster from `seeds`.
     pub forms_cluster: bool,
     /// Whether the log has been created. If so, missing log files mean that acknowledged entries were lost.

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::internal::{MemberRecord, membership_command::Change};
-use metastore_proto::version;
 use metastore_proto::version::Version;
+use metastore_proto::{MemberId, version};
 use metastore_store::Reader;
 use metastore_store::engine::{EngineError, Table};
 use prost::Message;
@@ -22,9 +22,9 @@ pub const DOWNGRADE_KEY: &[u8] = b"downgrade";
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Directory {
     /// Members by ID, in the order that MemberList returns them.
-    pub members: BTreeMap<u64, MemberRecord>,
+    pub members: BTreeMap<MemberId, MemberRecord>,
     /// Tombstones for removed IDs. Reusing an ID could lose acknowledged data.
-    pub removed: BTreeSet<u64>,
+    pub removed: BTreeSet<MemberId>,
     /// The lowest version among the members, as `major.minor.0`. `None` until the leader has decided it.
     pub cluster_version: Option<String>,
     /// The target version, if a downgrade is in progress.
@@ -38,7 +38,7 @@ impl Directory {
     }
 
     /// Whether `id` is a learner of this cluster.
-    pub fn is_learner(&self, id: u64) -> bool {
+    pub fn is_learner(&self, id: MemberId) -> bool {
         self.members.get(&id).is_some_and(|member| member.is_learner)
     }
 
@@ -60,10 +60,10 @@ impl Directory {
                         "the stored record of member {id:02x?} is damaged ({error})"
                     ))
                 })?;
-                directory.members.insert(record.id, record);
+                directory.members.insert(record.id(), record);
             } else if let Some(id) = key.strip_prefix(REMOVED_PREFIX) {
                 if let Ok(id) = id.try_into() {
-                    directory.removed.insert(u64::from_be_bytes(id));
+                    directory.removed.insert(MemberId(u64::from_be_bytes(id)));
                 }
             } else if key.as_ref() == CLUSTER_VERSION_KEY {
                 directory.cluster_version = Some(String::from_utf8_lossy(&value).into_owned());
@@ -79,7 +79,7 @@ impl Directory {
 pub fn rows(directory: &Directory) -> Vec<(Bytes, Bytes)> {
     let members = directory.members.values();
     let mut rows: Vec<(Bytes, Bytes)> =
-        members.map(|member| (member_key(member.id), member.encode_to_vec().into())).collect();
+        members.map(|member| (member_key(member.id()), member.encode_to_vec().into())).collect();
     let removed = directory.removed.iter();
     rows.extend(removed.map(|id| (removed_key(*id), Bytes::new())));
     if let Some(version) = &directory.cluster_version {
@@ -133,10 +133,12 @@ impl Directory {
     /// Whether the member list already reflects this change.
     pub fn reflects(&self, change: &Change) -> bool {
         match change {
-            Change::Add(member) => self.members.contains_key(&member.id),
-            Change::Remove(id) => !self.members.contains_key(id),
-            Change::Promote(id) => self.members.get(id).is_some_and(|member| !member.is_learner),
-            Change::ForceSingle(id) => self.members.keys().eq([id]),
+            Change::Add(member) => self.members.contains_key(&member.id()),
+            Change::Remove(id) => !self.members.contains_key(&MemberId(*id)),
+            Change::Promote(id) => {
+                self.members.get(&MemberId(*id)).is_some_and(|member| !member.is_learner)
+            }
+            Change::ForceSingle(id) => self.members.keys().eq([&MemberId(*id)]),
         }
     }
 
@@ -144,10 +146,10 @@ impl Directory {
     pub fn check_change(&self, change: &Change, learners_max: usize) -> Result<(), EtcdError> {
         match change {
             Change::Add(member) => {
-                if self.removed.contains(&member.id) {
+                if self.removed.contains(&member.id()) {
                     return Err(EtcdError::MemberNotFound);
                 }
-                if self.members.contains_key(&member.id) {
+                if self.members.contains_key(&member.id()) {
                     return Err(EtcdError::MemberExist);
                 }
                 let is_url_in_use = self
@@ -165,13 +167,13 @@ impl Directory {
                 Ok(())
             }
             Change::Remove(id) => {
-                if self.members.contains_key(id) {
+                if self.members.contains_key(&MemberId(*id)) {
                     Ok(())
                 } else {
                     Err(EtcdError::MemberNotFound)
                 }
             }
-            Change::Promote(id) => match self.members.get(id) {
+            Change::Promote(id) => match self.members.get(&MemberId(*id)) {
                 None => Err(EtcdError::MemberNotFound),
                 Some(member) if !member.is_learner => Err(EtcdError::MemberNotLearner),
                 Some(_) => Ok(()),
@@ -183,13 +185,13 @@ impl Directory {
 }
 
 /// The key of a member's row.
-pub fn member_key(id: u64) -> Bytes {
-    [MEMBER_PREFIX, &id.to_be_bytes()].concat().into()
+pub fn member_key(id: MemberId) -> Bytes {
+    [MEMBER_PREFIX, &id.0.to_be_bytes()].concat().into()
 }
 
 /// The key of a removed member's tombstone.
-pub fn removed_key(id: u64) -> Bytes {
-    [REMOVED_PREFIX, &id.to_be_bytes()].concat().into()
+pub fn removed_key(id: MemberId) -> Bytes {
+    [REMOVED_PREFIX, &id.0.to_be_bytes()].concat().into()
 }
 
 #[cfg(test)]

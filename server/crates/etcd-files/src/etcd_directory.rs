@@ -11,7 +11,7 @@ use metastore_consensus::state_machine::LogPosition;
 use metastore_data_directory::engines::EngineKind;
 use metastore_data_directory::identity::{Identity, SeedMember};
 use metastore_data_directory::members::Directory;
-use metastore_proto::human_bytes;
+use metastore_proto::{MemberId, human_bytes};
 
 use super::error::{ImportError, io_error};
 use super::etcd_entries::{CONF_CHANGE, is_cluster_request, translate};
@@ -209,7 +209,7 @@ fn new_member(
     };
     let mut newest = directory.clone();
     let entries = translate(entries, &mut newest, lease_ttl_min)?;
-    if !newest.members.contains_key(&log.member_id) {
+    if !newest.members.contains_key(&MemberId(log.member_id)) {
         return Err(ImportError::Rejected(format!(
             "the log belongs to member {:x}, which was removed from the etcd cluster",
             log.member_id
@@ -226,7 +226,7 @@ fn new_member(
     Ok(NewMember {
         identity: Identity {
             cluster_id: log.cluster_id,
-            member_id: log.member_id,
+            member_id: MemberId(log.member_id),
             forms_cluster: false,
             log_exists: true,
             seeds: seeds(&newest),
@@ -247,7 +247,7 @@ pub fn seeds(directory: &Directory) -> Vec<SeedMember> {
     let members = directory.members.values();
     members
         .map(|member| SeedMember {
-            id: member.id,
+            id: member.id(),
             name: member.name.clone(),
             peer_urls: member.peer_urls.clone(),
             is_learner: member.is_learner,

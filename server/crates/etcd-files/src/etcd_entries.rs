@@ -12,7 +12,7 @@ use metastore_proto::internal::{
     MemberUpdate, MembershipCommand, UserAddCommand, UserChangePasswordCommand, command::Request,
     membership_command::Change,
 };
-use metastore_proto::peer;
+use metastore_proto::{MemberId, peer};
 use metastore_raft_log::LogEntry;
 use prost::Message;
 use sha2::{Digest, Sha256};
@@ -37,7 +37,7 @@ pub fn membership_of(directory: &Directory) -> peer::Membership {
         configurations: vec![peer::VoterSet {
             voters: directory.voters().map(|member| member.id).collect(),
         }],
-        members: directory.members.keys().copied().collect(),
+        members: directory.members.keys().map(|id| id.0).collect(),
     }
 }
 
@@ -89,13 +89,13 @@ pub fn translate(
 fn command(command: Command, directory: &mut Directory) -> peer::EntryPayload {
     match &command.request {
         Some(Request::MemberPublish(publish)) => {
-            if let Some(member) = directory.members.get_mut(&publish.id) {
+            if let Some(member) = directory.members.get_mut(&MemberId(publish.id)) {
                 member.name.clone_from(&publish.name);
                 member.client_urls.clone_from(&publish.client_urls);
             }
         }
         Some(Request::MemberUpdate(update)) => {
-            if let Some(member) = directory.members.get_mut(&update.id) {
+            if let Some(member) = directory.members.get_mut(&MemberId(update.id)) {
                 member.peer_urls.clone_from(&update.peer_urls);
             }
         }
@@ -281,15 +281,15 @@ fn conf_change(
         return Ok(peer::EntryPayload::default());
     }
     match &change {
-        Change::Add(member) => _ = directory.members.insert(id, member.clone()),
+        Change::Add(member) => _ = directory.members.insert(MemberId(id), member.clone()),
         Change::Promote(_) => {
-            if let Some(member) = directory.members.get_mut(&id) {
+            if let Some(member) = directory.members.get_mut(&MemberId(id)) {
                 member.is_learner = false;
             }
         }
         Change::Remove(_) | Change::ForceSingle(_) => {
-            directory.members.remove(&id);
-            directory.removed.insert(id);
+            directory.members.remove(&MemberId(id));
+            directory.removed.insert(MemberId(id));
         }
     }
     let membership_command =

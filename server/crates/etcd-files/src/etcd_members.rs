@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use metastore_data_directory::members::Directory;
+use metastore_proto::MemberId;
 use metastore_proto::internal::MemberRecord;
 use serde::Deserialize;
 
@@ -47,7 +48,7 @@ pub fn members_at(
     // and URLs from the log.
     let mut directory = read_members(database)?;
     for member in directory.members.values_mut() {
-        if let Some(replayed) = replayed.members.remove(&member.id) {
+        if let Some(replayed) = replayed.members.remove(&member.id()) {
             *member = MemberRecord { is_learner: member.is_learner, ..replayed };
         }
     }
@@ -67,14 +68,14 @@ pub fn read_members(database: &BoltFile) -> Result<Directory, ImportError> {
         let member: StoredMember = serde_json::from_slice(&value)
             .map_err(|error| damaged(format!("a member record is damaged ({error})")))?;
         let record = MemberRecord::from(member);
-        directory.members.insert(record.id, record);
+        directory.members.insert(record.id(), record);
     }
     for (key, _) in database.rows("members_removed")? {
         let id = std::str::from_utf8(&key)
             .ok()
             .and_then(|text| u64::from_str_radix(text, 16).ok())
             .ok_or_else(|| damaged("a removed member has no id".to_owned()))?;
-        directory.removed.insert(id);
+        directory.removed.insert(MemberId(id));
     }
     directory.cluster_version = database
         .row("cluster", b"clusterVersion")?
@@ -86,10 +87,10 @@ pub fn read_members(database: &BoltFile) -> Result<Directory, ImportError> {
         let all: BTreeSet<u64> = voters.iter().copied().chain(stored.learners).collect();
         let members = &mut directory.members;
         // After a restore by etcd 3.5, it still lists the members of the old cluster.
-        if !voters.is_empty() && all.iter().all(|id| members.contains_key(id)) {
-            members.retain(|id, _| all.contains(id));
+        if !voters.is_empty() && all.iter().all(|id| members.contains_key(&MemberId(*id))) {
+            members.retain(|id, _| all.contains(&id.0));
             for (id, member) in members {
-                member.is_learner = !voters.contains(id);
+                member.is_learner = !voters.contains(&id.0);
             }
         }
     }
@@ -146,10 +147,10 @@ fn read_v2_store(snapshot: &EtcdSnapshot) -> Result<Directory, ImportError> {
             client_urls: attributes.client_urls,
             ..raft_attributes
         };
-        directory.members.insert(member.id, member.into());
+        directory.members.insert(MemberId(member.id), member.into());
     }
     for (id, _) in root.list(&["0", "removed_members"]) {
-        directory.removed.insert(read_id(id)?);
+        directory.removed.insert(MemberId(read_id(id)?));
     }
     let cluster = root.get("0");
     let version = cluster.and_then(|cluster| cluster.get("version"));

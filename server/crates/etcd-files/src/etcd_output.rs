@@ -8,6 +8,7 @@ use std::io::{BufWriter, Write};
 use std::ops::ControlFlow;
 use std::path::Path;
 
+use metastore_proto::MemberId;
 use metastore_revision_model::Revision;
 use serde_json::{Value, json};
 
@@ -24,7 +25,7 @@ const EVENT_HISTORY_CAPACITY: usize = 1000;
 #[derive(Clone, Debug)]
 pub struct EtcdOutput {
     /// The member.
-    pub member_id: u64,
+    pub member_id: MemberId,
     /// The cluster.
     pub cluster_id: u64,
     /// All members, sorted by id.
@@ -48,7 +49,7 @@ impl EtcdOutput {
         let path = snapshot_directory.join("db");
         self.write_database(database, &path)?;
         let log = NewEtcdLog {
-            member_id: self.member_id,
+            member_id: self.member_id.0,
             cluster_id: self.cluster_id,
             members: self.members.iter().map(|member| (member.id, to_json(member))).collect(),
             v2_store: self.v2_store(),

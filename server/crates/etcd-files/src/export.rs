@@ -138,7 +138,7 @@ impl SmallBuckets {
             self.put("members", member_key(member.id).as_bytes(), stored);
         }
         for id in &directory.removed {
-            self.put("members_removed", member_key(*id).as_bytes(), REMOVED.to_vec());
+            self.put("members_removed", member_key(id.0).as_bytes(), REMOVED.to_vec());
         }
         if let Some(version) = &directory.cluster_version {
             self.put("cluster", b"clusterVersion", version.clone().into_bytes());

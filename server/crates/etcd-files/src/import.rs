@@ -479,7 +479,7 @@ fn copy_history(
 fn make_log(member: &NewMember, directory: &Path) -> Result<(), ImportError> {
     let identity = LogIdentity {
         cluster_id: member.identity.cluster_id,
-        member_id: member.identity.member_id,
+        member_id: member.identity.member_id.0,
     };
     let log = RaftLog::open(Arc::new(RealDisk), directory, identity, LogOptions::default())?;
     let (term, voted_for) = member.vote;
@@ -487,7 +487,7 @@ fn make_log(member: &NewMember, directory: &Path) -> Result<(), ImportError> {
         term,
         // Store "no vote" as a vote for itself. Both rule out other candidates.
         member: match voted_for {
-            0 => member.identity.member_id,
+            0 => member.identity.member_id.0,
             voted_for => voted_for,
         },
         committed: false,

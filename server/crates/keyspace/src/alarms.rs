@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use metastore_proto::MemberId;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::alarm_request::AlarmAction;
 use metastore_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
@@ -97,8 +98,8 @@ impl Alarms {
     }
 
     /// Whether this alarm is raised for this member.
-    pub fn is_raised(&self, alarm: AlarmType, member: u64) -> bool {
-        self.current.load().contains(&(alarm as i32, member))
+    pub fn is_raised(&self, alarm: AlarmType, member: MemberId) -> bool {
+        self.current.load().contains(&(alarm as i32, member.0))
     }
 
     /// Whether any member raised `CORRUPT`; cheap.

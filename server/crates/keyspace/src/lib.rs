@@ -27,13 +27,13 @@ mod state;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use metastore_proto::RequestError;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::alarm_request::AlarmAction;
 use metastore_proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmType, HashKvResponse, ResponseHeader,
 };
 use metastore_proto::internal::command::Request;
+use metastore_proto::{MemberId, RequestError};
 use metastore_replication::{APPLY_BACKLOG_ENTRIES_MAX, Replication};
 use metastore_store::{CommandResponse, HashKv, MirrorError, Reader};
 use metastore_telemetry::log::Level;
@@ -230,7 +230,7 @@ impl Keyspace {
     pub fn header_at(&self, revision: i64) -> ResponseHeader {
         ResponseHeader {
             cluster_id: self.cluster_id,
-            member_id: self.replication.member_id,
+            member_id: self.replication.member_id.0,
             revision,
             raft_term: self.state.mirror.term(self.replication.term()),
         }
@@ -354,13 +354,17 @@ impl Keyspace {
     ///
     /// # Errors
     /// A proposal error, such as `request timed out`. Retrying is safe.
-    pub async fn raise_alarm(&self, alarm: AlarmType, member: u64) -> Result<(), RequestError> {
+    pub async fn raise_alarm(
+        &self,
+        alarm: AlarmType,
+        member: MemberId,
+    ) -> Result<(), RequestError> {
         if self.state.alarms.is_raised(alarm, member) {
             return Ok(());
         }
         let request = Request::Alarm(AlarmRequest {
             action: AlarmAction::Activate as i32,
-            member_id: member,
+            member_id: member.0,
             alarm: alarm as i32,
         });
         if self.maintain(request).await? {

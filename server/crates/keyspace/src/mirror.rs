@@ -21,7 +21,7 @@ use metastore_proto::internal::command::Request;
 use metastore_proto::internal::cutover_step::Step;
 use metastore_proto::internal::mirror_state::Stage;
 use metastore_proto::internal::{CutoverStep, MirrorBatch, MirrorHealth, MirrorState as Record};
-use metastore_proto::{LogIndex, RequestError, Term};
+use metastore_proto::{LogIndex, MemberId, RequestError, Term};
 use metastore_replication::LEADERLESS_ELECTIONS_MAX;
 use metastore_store::engine::{EngineError, Table};
 use metastore_store::{Applier, Reader};
@@ -61,7 +61,7 @@ pub struct MirrorTracker {
     /// Whether the mirror is keeping up.
     stall_detector: StallDetector,
     /// The last member that offered to lead.
-    candidate: watch::Sender<u64>,
+    candidate: watch::Sender<MemberId>,
     /// The source endpoint that members should try last, or empty.
     busy_endpoint: ArcSwap<String>,
     /// The last log index at startup. Leader reports up to it are stale.
@@ -127,7 +127,7 @@ impl MirrorTracker {
     }
 
     /// Subscribes to members that offer to lead because they can reach the source.
-    pub fn candidates(&self) -> watch::Receiver<u64> {
+    pub fn candidates(&self) -> watch::Receiver<MemberId> {
         self.candidate.subscribe()
     }
 
@@ -232,7 +232,7 @@ impl MirrorTracker {
         index: LogIndex,
     ) {
         if batch.candidate != 0 {
-            self.candidate.send_replace(batch.candidate);
+            self.candidate.send_replace(MemberId(batch.candidate));
         }
         if let Some(endpoint) = &batch.busy_endpoint {
             self.busy_endpoint.store(Arc::new(endpoint.clone()));

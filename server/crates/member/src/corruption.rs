@@ -18,10 +18,10 @@ use std::time::Duration;
 use metastore_consensus::StorageHealth;
 use metastore_data_directory::health::Part;
 use metastore_keyspace::DEFAULT_KEYSPACE;
-use metastore_proto::RequestError;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::{AlarmType, HashKvResponse};
 use metastore_proto::peer::PeerHashKvRequest;
+use metastore_proto::{MemberId, RequestError};
 use metastore_replication::{LeaderCallError, PeerCall, PeerResponse};
 use metastore_store::HashKv;
 use metastore_telemetry::metrics::METRICS;
@@ -41,7 +41,7 @@ const SELF_CHECK_DELAY_FACTOR: u32 = 500;
 
 /// A peer and its hash.
 struct PeerHash {
-    member: u64,
+    member: MemberId,
     hash: Result<HashKv, RequestError>,
 }
 
@@ -93,7 +93,7 @@ impl Member {
 
     async fn peer_hash(
         &self,
-        member: u64,
+        member: MemberId,
         revision: i64,
         applied_index: u64,
         timeout: Duration,
@@ -116,7 +116,7 @@ impl Member {
         })
     }
 
-    async fn raise_corrupt(&self, member: u64) {
+    async fn raise_corrupt(&self, member: MemberId) {
         if let Err(error) = self.keyspace.raise_alarm(AlarmType::Corrupt, member).await {
             tracing::warn!(%error, "failed to raise the CORRUPT alarm");
         }
@@ -254,7 +254,12 @@ impl Member {
 
 /// Returns the first member whose hash is inconsistent with the leader's. `before` was taken before querying the
 /// peers, and `after` following a linearizable read.
-fn first_corrupt(leader: u64, before: &HashKv, after: &HashKv, peers: &[PeerHash]) -> Option<u64> {
+fn first_corrupt(
+    leader: MemberId,
+    before: &HashKv,
+    after: &HashKv,
+    peers: &[PeerHash],
+) -> Option<MemberId> {
     let same_state = after.hash_revision == before.hash_revision
         && after.compact_revision == before.compact_revision;
     if same_state && after.hash != before.hash {
@@ -300,10 +305,10 @@ enum Verdict {
     /// No mismatch, but some members could not be checked.
     Unknown { checked: usize },
     /// These members differ from a quorum. Member 0 means that no quorum agrees.
-    Corrupt(Vec<u64>),
+    Corrupt(Vec<MemberId>),
 }
 
-fn compare_hashes(leader: u64, local: &HashKv, peers: &[PeerHash]) -> Verdict {
+fn compare_hashes(leader: MemberId, local: &HashKv, peers: &[PeerHash]) -> Verdict {
     let mut members_of = BTreeMap::from([(local.hash, vec![leader])]);
     let mut checked = 0;
     for PeerHash { member, hash } in peers {
@@ -334,7 +339,7 @@ fn compare_hashes(leader: u64, local: &HashKv, peers: &[PeerHash]) -> Verdict {
                 "leader-hash" = local.hash,
                 "Detected compaction hash mismatch but cannot identify the corrupted members, so intentionally set the memberID as 0"
             );
-            Verdict::Corrupt(vec![0])
+            Verdict::Corrupt(vec![MemberId(0)])
         }
     }
 }
@@ -482,37 +487,48 @@ mod tests {
         HashKv { hash, revision: 10, compact_revision, hash_revision: 10 }
     }
 
+    const LEADER: MemberId = MemberId(1);
+
     fn peer(member: u64, hash: HashKv) -> PeerHash {
-        PeerHash { member, hash: Ok(hash) }
+        PeerHash { member: MemberId(member), hash: Ok(hash) }
     }
 
     fn unresponsive(member: u64) -> PeerHash {
-        PeerHash { member, hash: Err(EtcdError::Timeout.into()) }
+        PeerHash { member: MemberId(member), hash: Err(EtcdError::Timeout.into()) }
     }
 
     #[test]
     fn the_minority_is_corrupt() {
         let local = hash(1, 5);
         let equal = [peer(2, local), peer(3, local)];
-        assert_eq!(compare_hashes(1, &local, &equal), Verdict::Equal);
+        assert_eq!(compare_hashes(LEADER, &local, &equal), Verdict::Equal);
         let one_differs = [peer(2, local), peer(3, hash(9, 5))];
-        assert_eq!(compare_hashes(1, &local, &one_differs), Verdict::Corrupt(vec![3]));
+        assert_eq!(
+            compare_hashes(LEADER, &local, &one_differs),
+            Verdict::Corrupt(vec![MemberId(3)])
+        );
         let leader_differs = [peer(2, hash(9, 5)), peer(3, hash(9, 5))];
-        assert_eq!(compare_hashes(1, &local, &leader_differs), Verdict::Corrupt(vec![1]));
+        assert_eq!(compare_hashes(LEADER, &local, &leader_differs), Verdict::Corrupt(vec![LEADER]));
         let all_differ = [peer(2, hash(8, 5)), peer(3, hash(9, 5))];
-        assert_eq!(compare_hashes(1, &local, &all_differ), Verdict::Corrupt(vec![0]));
+        assert_eq!(
+            compare_hashes(LEADER, &local, &all_differ),
+            Verdict::Corrupt(vec![MemberId(0)])
+        );
         let two_members = [peer(2, hash(9, 5))];
-        assert_eq!(compare_hashes(1, &local, &two_members), Verdict::Corrupt(vec![0]));
+        assert_eq!(
+            compare_hashes(LEADER, &local, &two_members),
+            Verdict::Corrupt(vec![MemberId(0)])
+        );
     }
 
     #[test]
     fn an_unresponsive_or_differently_compacted_peer_is_inconclusive() {
         let local = hash(1, 5);
-        let verdict = compare_hashes(1, &local, &[unresponsive(2), peer(3, local)]);
+        let verdict = compare_hashes(LEADER, &local, &[unresponsive(2), peer(3, local)]);
         assert_eq!(verdict, Verdict::Unknown { checked: 1 });
-        let verdict = compare_hashes(1, &local, &[peer(2, hash(9, 4)), peer(3, local)]);
+        let verdict = compare_hashes(LEADER, &local, &[peer(2, hash(9, 4)), peer(3, local)]);
         assert_eq!(verdict, Verdict::Unknown { checked: 1 });
-        assert_eq!(compare_hashes(1, &local, &[]), Verdict::Equal, "alone");
+        assert_eq!(compare_hashes(LEADER, &local, &[]), Verdict::Equal, "alone");
     }
 
     #[test]
@@ -537,15 +553,15 @@ mod tests {
     #[test]
     fn a_follower_cannot_be_ahead_of_its_leader() {
         let local = hash(1, 5);
-        let corrupt = |peer| first_corrupt(1, &local, &local, &[peer]);
+        let corrupt = |peer| first_corrupt(LEADER, &local, &local, &[peer]);
         assert_eq!(corrupt(peer(2, local)), None);
         assert_eq!(corrupt(unresponsive(2)), None);
-        assert_eq!(corrupt(peer(2, hash(9, 5))), Some(2));
+        assert_eq!(corrupt(peer(2, hash(9, 5))), Some(MemberId(2)));
         assert_eq!(corrupt(peer(2, hash(9, 4))), None, "it will compact too");
-        assert_eq!(corrupt(peer(2, hash(1, 6))), Some(2));
+        assert_eq!(corrupt(peer(2, hash(1, 6))), Some(MemberId(2)));
         let ahead = HashKv { revision: 11, ..local };
-        assert_eq!(corrupt(peer(2, ahead)), Some(2));
-        let moved = first_corrupt(1, &local, &hash(2, 5), &[]);
-        assert_eq!(moved, Some(1), "the leader's own data changed");
+        assert_eq!(corrupt(peer(2, ahead)), Some(MemberId(2)));
+        let moved = first_corrupt(LEADER, &local, &hash(2, 5), &[]);
+        assert_eq!(moved, Some(LEADER), "the leader's own data changed");
     }
 }

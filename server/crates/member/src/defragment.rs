@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use metastore_consensus::StorageHealth;
 use metastore_consensus::state_machine::StateMachine as _;
-use metastore_proto::RequestError;
 use metastore_proto::error_text::EtcdError;
+use metastore_proto::{MemberId, RequestError};
 use metastore_replication::PeerCall;
 use metastore_telemetry::log::Level;
 use metastore_telemetry::metrics::METRICS;
@@ -25,7 +25,7 @@ impl Member {
     ///
     /// # Errors
     /// `MemberNotFound`, `Unknown` if the member is unreachable, or the error from its [`Self::defragment`].
-    pub async fn defragment_member(&self, member: u64) -> Result<(), RequestError> {
+    pub async fn defragment_member(&self, member: MemberId) -> Result<(), RequestError> {
         if self.is_this_member(member) {
             return self.defragment().await;
         }

@@ -104,7 +104,7 @@ pub struct MemberOptions {
 /// # async fn example(member: &metastore_member::Member) -> Result<(), metastore_proto::RequestError> {
 /// let (learner, _) = member.add_member(&["http://10.0.0.4:2380".to_owned()], true).await?;
 /// // Once it has started and caught up:
-/// member.promote_member(learner.id).await?;
+/// member.promote_member(learner.id()).await?;
 /// # Ok(()) }
 /// ```
 pub struct Member {

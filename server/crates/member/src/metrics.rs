@@ -2,7 +2,7 @@
 
 use metastore_consensus::{CounterValues, TransferValues};
 use metastore_proto::etcdserverpb::AlarmType;
-use metastore_proto::version;
+use metastore_proto::{MemberId, version};
 use metastore_store::EngineError;
 use metastore_telemetry::metrics::{Families, Labels};
 
@@ -29,7 +29,7 @@ pub fn collect(member: &Member, families: &mut Families) -> Result<(), EngineErr
         "etcd_debugging_server_alarms",
         alarms.into_iter().map(|alarm| {
             let labels = vec![
-                ("server_id", hex(alarm.member_id)),
+                ("server_id", hex(MemberId(alarm.member_id))),
                 ("alarm_type", alarm.alarm().as_str_name().to_owned()),
             ];
             (labels, 1.0)
@@ -54,7 +54,7 @@ fn storage_health(member: &Member, families: &mut Families) {
     }
 }
 
-fn hex(id: u64) -> String {
+fn hex(id: MemberId) -> String {
     format!("{id:x}")
 }
 
@@ -114,7 +114,7 @@ fn leadership(member: &Member, families: &mut Families) {
     }
 }
 
-fn peer_labels(member: &Member, other: u64) -> Labels {
+fn peer_labels(member: &Member, other: MemberId) -> Labels {
     vec![("Local", hex(member.replication.member_id)), ("Remote", hex(other))]
 }
 

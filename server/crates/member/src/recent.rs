@@ -119,8 +119,8 @@ impl Member {
         let id = self.replication.member_id;
         let mut members = self.directory.list();
         // Until it has joined, a member is not in its own list.
-        if members.iter().all(|record| record.id != id) {
-            members.push(MemberRecord { id, ..MemberRecord::default() });
+        if members.iter().all(|record| record.id() != id) {
+            members.push(MemberRecord { id: id.0, ..MemberRecord::default() });
         }
         let members = members.iter().map(|record| self.recent_of(record, seconds, is_anonymous));
         let members = futures::future::join_all(members).await;
@@ -156,8 +156,8 @@ impl Member {
     }
 
     async fn recent_of(&self, record: &MemberRecord, seconds: u32, is_anonymous: bool) -> Value {
-        let silent = self.replication.contacts.silent_for(record.id);
-        let is_local = record.id == self.replication.member_id;
+        let silent = self.replication.contacts.silent_for(record.id());
+        let is_local = record.id() == self.replication.member_id;
         let mut record = record.clone();
         if is_local {
             // The cluster may not have them yet.
@@ -177,7 +177,7 @@ impl Member {
             let request = Bytes::copy_from_slice(&seconds.to_be_bytes());
             let consensus = &self.replication.consensus;
             let call = PeerCall::Recent as u32;
-            let response = consensus.call_peer(record.id, call, request, PEER_TIMEOUT);
+            let response = consensus.call_peer(record.id(), call, request, PEER_TIMEOUT);
             // Older versions do not support this call.
             response.await.ok().and_then(|response| serde_json::from_slice(&response).ok())
         } else {

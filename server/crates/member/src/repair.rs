@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use metastore_consensus::StorageHealth;
 use metastore_data_directory::health::Part;
+use metastore_proto::MemberId;
 use metastore_proto::etcdserverpb::StatusResponse;
 use metastore_proto::storage_status::is_intact;
 use metastore_proto::v1::ScrubResponse;
@@ -57,7 +58,7 @@ impl Member {
         }
     }
 
-    async fn is_intact(&self, member: u64) -> bool {
+    async fn is_intact(&self, member: MemberId) -> bool {
         self.status_of(member).await.is_ok_and(|status| is_intact(&status.errors))
     }
 

@@ -21,7 +21,7 @@ use metastore_proto::error_text::EtcdError;
 use metastore_proto::internal::command::Request;
 use metastore_proto::internal::{Command, MemberRecord, MembershipCommand, cutover_step};
 use metastore_proto::version::METASTORE_VERSION;
-use metastore_proto::{LogIndex, Term};
+use metastore_proto::{LogIndex, MemberId, Term};
 use metastore_replication::PendingRequests;
 use metastore_store::engine::{EngineError, SharedEngine, Table};
 use metastore_telemetry::metrics::{self, METRICS};
@@ -37,7 +37,7 @@ pub type MemberListResult = Result<Vec<MemberRecord>, EtcdError>;
 
 /// The state machine of a member.
 pub struct StateMachine {
-    member_id: u64,
+    member_id: MemberId,
     keyspace: Arc<State>,
     applied: ArcSwap<AppliedState>,
     engines: EngineDirectory,
@@ -158,7 +158,7 @@ impl StateMachine {
     /// # Errors
     /// An [`EngineError`] if the snapshots, the applied position or the member list are unreadable or corrupt.
     pub fn open(
-        member_id: u64,
+        member_id: MemberId,
         engines: EngineDirectory,
         keyspace: Arc<State>,
         pending_requests: PendingRequests<MemberListResult>,
@@ -228,7 +228,7 @@ impl StateMachine {
             match entry.payload {
                 Payload::Blank => {}
                 Payload::Command(mut command) => {
-                    let is_local = command.origin_member == self.member_id;
+                    let is_local = command.origin_member == self.member_id.0;
                     let kind = command.request.as_ref().map(metrics::request_kind);
                     let rejection =
                         match command.request.take_if(|request| is_cluster_request(request)) {
@@ -255,7 +255,7 @@ impl StateMachine {
                         .expect("consensus passes one encoding for each membership entry");
                     let (origin, request_id) = (command.origin_member, command.request_id);
                     let members = self.directory.apply_membership(batch.applier(), command);
-                    if origin == self.member_id {
+                    if origin == self.member_id.0 {
                         results.push((request_id, Ok(members)));
                     }
                 }

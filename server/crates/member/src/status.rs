@@ -6,7 +6,7 @@ use bytes::Bytes;
 use metastore_keyspace::alarms;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::{DowngradeInfo, StatusResponse};
-use metastore_proto::{RequestError, version};
+use metastore_proto::{MemberId, RequestError, version};
 use metastore_replication::PeerCall;
 
 use crate::Member;
@@ -40,7 +40,7 @@ impl Member {
             header: Some(keyspace.header()),
             version: version::ETCD_VERSION.to_owned(),
             db_size: size.physical_bytes.cast_signed(),
-            leader: status.leader.unwrap_or_default(),
+            leader: status.leader.unwrap_or_default().0,
             // The status may lag, and whatever is applied is also committed.
             raft_index: status.committed.map_or(0, |position| position.index + 1).max(applied),
             raft_term: keyspace.mirror().term(status.term),
@@ -65,7 +65,7 @@ impl Member {
     ///
     /// # Errors
     /// `MemberNotFound`, `Unknown` if the member is unreachable, or an engine error.
-    pub async fn status_of(&self, member: u64) -> Result<StatusResponse, RequestError> {
+    pub async fn status_of(&self, member: MemberId) -> Result<StatusResponse, RequestError> {
         if self.is_this_member(member) {
             return self.status();
         }

@@ -234,7 +234,7 @@ async fn lead(member: &Arc<Member>, term: Term, bootstrap: Option<Bootstrap>) {
 /// Publishes this member's name and client URLs once it appears in the directory.
 pub async fn publish(member: Arc<Member>) {
     let desired = MemberPublish {
-        id: member.replication.member_id,
+        id: member.replication.member_id.0,
         name: member.options.name.clone(),
         client_urls: member.options.client_urls.clone(),
     };

@@ -175,7 +175,7 @@ impl Mirror {
                 && self.check_source().await.is_ok()
             {
                 let offer =
-                    MirrorBatch { candidate: replication.member_id, ..MirrorBatch::default() };
+                    MirrorBatch { candidate: replication.member_id.0, ..MirrorBatch::default() };
                 // Without a quorum, there is no leader to replace.
                 let _ = self.propose(offer).await;
             }
@@ -312,7 +312,7 @@ impl Mirror {
                 header.cluster_id
             )));
         }
-        if header.member_id == self.keyspace.replication().member_id {
+        if header.member_id == self.keyspace.replication().member_id.0 {
             return Err(IngestError::WrongCluster("it is this one".to_owned()));
         }
         if header.revision < present {

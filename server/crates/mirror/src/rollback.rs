@@ -130,7 +130,7 @@ impl<'a> Replay<'a> {
         let source = &mirror.source;
         let status: StatusResponse = source.invoke(&rpc::STATUS, &StatusRequest::default()).await?;
         let header = source.header().await?;
-        if status.is_mirroring || header.member_id == mirror.keyspace.replication().member_id {
+        if status.is_mirroring || header.member_id == mirror.keyspace.replication().member_id.0 {
             return Err(rejected("--mirror-endpoints point to this cluster itself".to_owned()));
         }
         let alarms = mirror.alarms(AlarmAction::Get, 0, AlarmType::None).await?;

@@ -101,7 +101,7 @@ fn import_file(path: &Path, seed: &Seed<'_>, header: &ResponseHeader) -> Result<
     let database = BoltFile::open(path)?;
     let id = seed.member.id;
     let member = MemberRecord {
-        id,
+        id: id.0,
         name: seed.member.name.clone(),
         peer_urls: seed.member.peer_urls.clone(),
         ..MemberRecord::default()
@@ -122,7 +122,7 @@ fn import_file(path: &Path, seed: &Seed<'_>, header: &ResponseHeader) -> Result<
             ..Directory::default()
         },
         position,
-        vote: (position.term, id),
+        vote: (position.term, id.0),
         entries: Vec::new(),
         committed: position,
         revision_bump: 0,

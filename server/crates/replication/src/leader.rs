@@ -4,7 +4,7 @@ use std::future::Future;
 use std::time::Duration;
 
 use metastore_proto::error_text::EtcdError;
-use metastore_proto::{RequestError, Term};
+use metastore_proto::{MemberId, RequestError, Term};
 
 use super::peer_call::{LeaderCallError, LeaderOnlyRequest, PeerResponse};
 use super::{LEADER_RETRY_INTERVAL, Replication};
@@ -19,7 +19,7 @@ pub trait LeaderOnlyHandler<Req: LeaderOnlyRequest>: Sync {
 }
 
 /// The leader and its term.
-type Leadership = (Option<u64>, Term);
+type Leadership = (Option<MemberId>, Term);
 
 impl Replication {
     /// Sends a request to the leader, waiting for one to be elected if necessary. Retries after a leader change or a
@@ -88,7 +88,7 @@ impl Replication {
 
     async fn call_member<Req: LeaderOnlyRequest>(
         &self,
-        member: u64,
+        member: MemberId,
         request: &Req,
     ) -> Result<Req::Response, LeaderCallError> {
         let body = request.encode_to_vec().into();

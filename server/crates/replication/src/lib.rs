@@ -26,7 +26,7 @@ pub use metastore_consensus::completion::Mailbox;
 use metastore_consensus::state_machine::LogPosition;
 pub use metastore_consensus::{Consensus, ConsensusStatus, ReadIndexError};
 use metastore_proto::error_text::EtcdError;
-use metastore_proto::{LogIndex, Term};
+use metastore_proto::{LogIndex, MemberId, Term};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -70,7 +70,7 @@ pub struct ReplicationOptions {
 /// ```
 pub struct Replication {
     /// This member's id.
-    pub member_id: u64,
+    pub member_id: MemberId,
     /// The Raft node.
     pub consensus: Consensus,
     /// Peer health.
@@ -90,7 +90,7 @@ pub struct Replication {
 impl Replication {
     /// Wraps a running Raft node. `stopping` becomes true when the server shuts down.
     pub fn new(
-        member_id: u64,
+        member_id: MemberId,
         consensus: Consensus,
         options: ReplicationOptions,
         stopping: watch::Receiver<bool>,
@@ -125,7 +125,7 @@ impl Replication {
     }
 
     /// The leader, if there has been recent contact. Cheap.
-    pub fn leader(&self) -> Option<u64> {
+    pub fn leader(&self) -> Option<MemberId> {
         self.status.borrow().leader
     }
 
@@ -235,7 +235,7 @@ impl Replication {
     }
 
     /// How many of `members`, including this one, have been connected for `at_least`.
-    pub fn connected_since(&self, at_least: Duration, members: &BTreeSet<u64>) -> usize {
+    pub fn connected_since(&self, at_least: Duration, members: &BTreeSet<MemberId>) -> usize {
         members
             .iter()
             .filter(|id| {

@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use futures::FutureExt;
 use metastore_consensus::{AppliedTerm, ProposeError};
-use metastore_proto::RequestError;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::internal::{Command, command::Request};
+use metastore_proto::{MemberId, RequestError};
 use metastore_telemetry::metrics::METRICS;
 use metastore_telemetry::traces;
 use prost::Message;
@@ -57,7 +57,7 @@ impl Replication {
         auth_revision: u64,
     ) -> Result<Bytes, EtcdError> {
         let mut command = Command {
-            origin_member: self.member_id,
+            origin_member: self.member_id.0,
             request_id: pending.id(),
             username: username.to_owned(),
             auth_revision,
@@ -189,7 +189,7 @@ impl Replication {
     /// Sends a command to the leader.
     async fn forward<A>(
         &self,
-        leader: u64,
+        leader: MemberId,
         command: &Bytes,
         pending: &mut PendingRequest<'_, A>,
     ) -> Forwarded<A> {

@@ -4,6 +4,7 @@ use http::{Method, Request, StatusCode};
 use metastore_grpc::http_response::{HttpResponse, method_not_allowed, not_found, text};
 use metastore_grpc::profiles;
 use metastore_member::Member;
+use metastore_proto::MemberId;
 use metastore_telemetry::metrics::process;
 use serde_json::json;
 
@@ -44,7 +45,7 @@ fn variables(member: &Member) -> HttpResponse {
         (_, _, None) => "StateCandidate",
         _ => "StateFollower",
     };
-    let hex = |id: u64| format!("{id:x}");
+    let hex = |id: MemberId| format!("{id:x}");
     let progress: serde_json::Map<_, _> = member
         .replication
         .consensus
@@ -63,7 +64,7 @@ fn variables(member: &Member) -> HttpResponse {
             "id": hex(member.replication.member_id),
             "term": status.term.0,
             "commit": committed.max(applied),
-            "lead": hex(status.leader.unwrap_or(0)),
+            "lead": hex(status.leader.unwrap_or_default()),
             "raftState": state,
             "applied": applied,
             "progress": progress,

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{join_all, select_ok};
-use metastore_proto::peer;
+use metastore_proto::{MemberId, peer};
 use parking_lot::Mutex;
 
 use super::Connector;
@@ -76,7 +76,9 @@ pub(crate) enum DialError {
 impl DialError {
     pub(crate) fn to_peer_error(&self, member: u64) -> PeerError {
         match self {
-            Self::Unreachable(reason) => PeerError::Unreachable { member, reason: reason.clone() },
+            Self::Unreachable(reason) => {
+                PeerError::Unreachable { member: MemberId(member), reason: reason.clone() }
+            }
             Self::Removed => PeerError::Removed,
         }
     }
@@ -164,7 +166,8 @@ impl Dialer {
     ) -> Result<Connection, DialError> {
         let new = async { Ok(self.try_addresses(member, channel).await?.1) }.boxed();
         let standby = self.with_standby(member, Vec::pop);
-        let Some((address, connection)) = standby.filter(|_| !self.directory.is_removed(member))
+        let Some((address, connection)) =
+            standby.filter(|_| !self.directory.is_removed(MemberId(member)))
         else {
             return new.await;
         };
@@ -182,11 +185,11 @@ impl Dialer {
         member: u64,
         channel: peer::Channel,
     ) -> Result<(PeerAddress, Connection), DialError> {
-        if self.directory.is_removed(member) {
+        if self.directory.is_removed(MemberId(member)) {
             return Err(DialError::Unreachable("the member was removed".into()));
         }
         let mut last = DialError::Unreachable("no address is known".into());
-        for address in self.directory.addresses(member) {
+        for address in self.directory.addresses(MemberId(member)) {
             let attempt = self.try_address(member, channel, address.clone());
             last = match tokio::time::timeout(self.timeouts.connect, attempt).await {
                 Ok(Ok(connection)) => return Ok((address, connection)),

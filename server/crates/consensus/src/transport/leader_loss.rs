@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use metastore_proto::peer;
+use metastore_proto::{MemberId, peer};
 use openraft::raft::TransferLeaderRequest;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -150,7 +150,7 @@ impl LeaderLoss {
 
     /// Whether all addresses of the member refuse connections.
     async fn refuses_connections(&self, member: u64) -> bool {
-        let addresses = self.dialer.directory.addresses(member);
+        let addresses = self.dialer.directory.addresses(MemberId(member));
         let has_address = !addresses.is_empty();
         for address in addresses {
             let connect = self.dialer.connector.connect(address);

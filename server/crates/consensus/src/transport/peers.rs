@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use metastore_proto::peer;
+use metastore_proto::{MemberId, peer};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
@@ -153,7 +153,7 @@ impl Peers {
 
     /// Drops the links to removed members.
     pub(crate) fn prune_removed(&self) {
-        self.links.lock().retain(|member, _| !self.dialer.directory.is_removed(*member));
+        self.links.lock().retain(|member, _| !self.dialer.directory.is_removed(MemberId(*member)));
     }
 
     pub(crate) async fn call(

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::FutureExt;
-use metastore_proto::peer;
+use metastore_proto::{MemberId, peer};
 use tokio::sync::oneshot;
 
 use super::append::serve_appends;
@@ -138,7 +138,7 @@ impl PeerServer {
         } else if hello.cluster_id != identity.cluster_id {
             let reason = format!("this is cluster {:x}", identity.cluster_id);
             (peer::Rejection::Cluster, reason)
-        } else if self.dialer.directory.is_removed(hello.sender) {
+        } else if self.dialer.directory.is_removed(MemberId(hello.sender)) {
             let reason = format!("member {:x} was removed", hello.sender);
             (peer::Rejection::Removed, reason)
         } else if hello.target != identity.member_id {
@@ -182,7 +182,7 @@ impl PeerServer {
             let server = server.clone();
             async move {
                 // The sender may have been removed since it connected.
-                if server.dialer.directory.is_removed(sender) {
+                if server.dialer.directory.is_removed(MemberId(sender)) {
                     return peer::call_response::Result::Removed(true);
                 }
                 to_call_result(match method {
@@ -201,10 +201,10 @@ impl PeerServer {
         let handler = self.dialer.handler.clone();
         let directory = self.dialer.directory.clone();
         Arc::new(move |method, body| {
-            if directory.is_removed(sender) {
+            if directory.is_removed(MemberId(sender)) {
                 return futures::future::ready(peer::call_response::Result::Removed(true)).boxed();
             }
-            handler.call(sender, method, body).map(to_call_result).boxed()
+            handler.call(MemberId(sender), method, body).map(to_call_result).boxed()
         })
     }
 }

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use metastore_consensus::{ConsensusOptions, ProposeError, form_cluster};
+use metastore_proto::MemberId;
 use metastore_raft_log::{Disk, DiskFile, DiskLock, LogIdentity, LogOptions, RaftLog, RealDisk};
 use parking_lot::{Condvar, Mutex};
 
@@ -117,7 +118,7 @@ async fn cluster() -> (Cluster, Vec<BlockableDisk>) {
         let identity = LogIdentity { cluster_id: CLUSTER, member_id: member };
         let log_disk = Arc::new(disk.clone());
         let log = RaftLog::open(log_disk, &directory.join("log"), identity, log_options).unwrap();
-        form_cluster(&log, member, [1, 2, 3].into()).unwrap();
+        form_cluster(&log, MemberId(member), [1, 2, 3].map(MemberId).into()).unwrap();
         let network = &cluster.network;
         let started = start_member_with(&options, member, &directory, network, log).unwrap();
         cluster.members.insert(member, started);
@@ -150,7 +151,7 @@ async fn a_leader_whose_disk_hangs_is_replaced() {
     // The followers form a quorum, so writes continue until the leader's disk queue is full.
     let waiting = propose_all(&cluster, leader);
     let next = eventually("another member leads", || {
-        let next = cluster.consensus(leader % 3 + 1).leader()?;
+        let next = cluster.consensus(leader % 3 + 1).leader()?.0;
         (next != leader).then_some(next)
     })
     .await;
@@ -189,7 +190,7 @@ async fn calls_above_the_concurrency_limit_are_queued() {
     let bodies: Vec<[u8; 4]> = (0..5000_u32).map(u32::to_be_bytes).collect();
     let responses = bodies.iter().map(|body| {
         let body = bytes::Bytes::copy_from_slice(body);
-        cluster.consensus(1).call_peer(2, SLOW, body, TIMEOUT)
+        cluster.consensus(1).call_peer(MemberId(2), SLOW, body, TIMEOUT)
     });
     let responses = with_timeout("all calls", futures::future::join_all(responses)).await;
     for (body, response) in bodies.iter().zip(responses) {

@@ -16,6 +16,7 @@ use metastore_consensus::{
     MembershipChange, PeerAddress, PeerDirectory, PeerHandler, ProposeError, ReadIndexError,
     StartError, form_cluster,
 };
+use metastore_proto::MemberId;
 use metastore_raft_log::{LogIdentity, LogOptions, RaftLog, RealDisk};
 use parking_lot::Mutex;
 use tokio::io::AsyncReadExt;
@@ -77,7 +78,7 @@ pub struct HandlerCalls {
 impl PeerHandler for HandlerCalls {
     fn call(
         &self,
-        _from: u64,
+        _from: MemberId,
         method: u32,
         body: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, HandlerError>> {
@@ -130,16 +131,16 @@ pub struct Directory {
 }
 
 impl PeerDirectory for Directory {
-    fn addresses(&self, member: u64) -> Vec<PeerAddress> {
-        self.network.address(member).into_iter().collect()
+    fn addresses(&self, member: MemberId) -> Vec<PeerAddress> {
+        self.network.address(member.0).into_iter().collect()
     }
 
-    fn is_removed(&self, member: u64) -> bool {
-        self.toy.is_removed(member)
+    fn is_removed(&self, member: MemberId) -> bool {
+        self.toy.is_removed(member.0)
     }
 
-    fn is_member(&self, member: u64) -> bool {
-        !self.toy.is_removed(member)
+    fn is_member(&self, member: MemberId) -> bool {
+        !self.toy.is_removed(member.0)
     }
 }
 
@@ -163,7 +164,7 @@ pub fn test_options() -> ConsensusOptions {
     ConsensusOptions {
         heartbeat_interval: Duration::from_millis(100),
         election_timeout: Duration::from_millis(1000),
-        ..ConsensusOptions::new(CLUSTER, 0)
+        ..ConsensusOptions::new(CLUSTER, MemberId(0))
     }
 }
 
@@ -232,8 +233,8 @@ impl Cluster {
             let leader = named.next()??;
             let agreed = named.all(|other| other == Some(leader));
             // Followers keep reporting a stopped leader for a while.
-            let is_leader = self.members.get(&leader)?.consensus.is_leader();
-            (agreed && is_leader).then_some(leader)
+            let is_leader = self.members.get(&leader.0)?.consensus.is_leader();
+            (agreed && is_leader).then_some(leader.0)
         })
         .await;
         agreed.unwrap_or_else(|| panic!("no agreement on a leader: {}", self.describe()))
@@ -342,7 +343,7 @@ pub fn open_log(directory: &Path, member: u64) -> RaftLog {
 /// Bootstraps the log of a founding member.
 pub fn new_log(directory: &Path, member: u64, voters: BTreeSet<u64>) -> RaftLog {
     let log = open_log(directory, member);
-    form_cluster(&log, member, voters).unwrap();
+    form_cluster(&log, MemberId(member), voters.into_iter().map(MemberId).collect()).unwrap();
     log
 }
 
@@ -363,7 +364,7 @@ pub fn start_member_with(
     network: &Arc<Network>,
     log: impl EntryLog,
 ) -> Result<Member, StartError> {
-    let options = ConsensusOptions { member_id: member, ..options.clone() };
+    let options = ConsensusOptions { member_id: MemberId(member), ..options.clone() };
     let toy = Arc::new(Toy::open(&directory.join("toy")));
     let handler_calls = Arc::new(HandlerCalls::default());
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();

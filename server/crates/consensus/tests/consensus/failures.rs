@@ -10,6 +10,7 @@ use metastore_consensus::{
     ConsensusOptions, EntryLog, MembershipChange, PEER_MAGIC, PeerAddress, PeerError,
     ReadIndexError, TransferError,
 };
+use metastore_proto::MemberId;
 use metastore_raft_log::{Completion, LogEntry, LogPosition, LogState, RaftLog};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
@@ -70,7 +71,7 @@ async fn a_dead_follower_is_retried_with_backoff() {
     let follower = leader % 3 + 1;
     cluster.stop(follower).await;
     let attempts = |cluster: &Cluster| {
-        let peer = cluster.consensus(leader).counters().peers[&follower].clone();
+        let peer = cluster.consensus(leader).counters().peers[&MemberId(follower)].clone();
         peer.append_streams + peer.connect_failures
     };
     // Skip the first attempts, which have a short backoff.
@@ -145,12 +146,12 @@ async fn an_isolated_follower_reports_no_leader_and_disturbs_nobody() {
     // Heartbeats resume on a new connection, because the old one is a black hole.
     eventually("the leader hears the follower's heartbeats", || {
         let progress = cluster.consensus(leader).progress();
-        let peer = progress.iter().find(|peer| peer.id == follower)?;
+        let peer = progress.iter().find(|peer| peer.id.0 == follower)?;
         (peer.active_for? > 2 * test_options().election_timeout).then_some(())
     })
     .await;
     eventually("the follower hears the leader's", || {
-        (cluster.consensus(follower).leader() == Some(leader)).then_some(())
+        (cluster.consensus(follower).leader() == Some(MemberId(leader))).then_some(())
     })
     .await;
 }
@@ -159,7 +160,7 @@ async fn an_isolated_follower_reports_no_leader_and_disturbs_nobody() {
 async fn a_call_over_a_dead_connection_fails_soon_and_the_next_one_works() {
     let cluster = Cluster::of(3, test_options()).await;
     let caller = cluster.consensus(1);
-    let call = || caller.call_peer(2, ECHO, Bytes::from_static(b"hello"), TIMEOUT);
+    let call = || caller.call_peer(MemberId(2), ECHO, Bytes::from_static(b"hello"), TIMEOUT);
     assert_eq!(call().await.unwrap(), "hello");
     cluster.network.isolate(2);
     let started = Instant::now();
@@ -181,13 +182,13 @@ async fn leadership_is_not_transferred_to_an_unresponsive_member() {
     cluster.network.isolate(target);
     eventually("the leader loses contact with the target", || {
         let progress = cluster.consensus(leader).progress();
-        let target = progress.iter().find(|peer| peer.id == target)?;
+        let target = progress.iter().find(|peer| peer.id.0 == target)?;
         target.last_contact.is_none_or(|age| age > test_options().election_timeout).then_some(())
     })
     .await;
     assert_eq!(
-        cluster.consensus(leader).transfer_leader(target, TIMEOUT).await,
-        Err(TransferError::Unreachable(target))
+        cluster.consensus(leader).transfer_leader(MemberId(target), TIMEOUT).await,
+        Err(TransferError::Unreachable(MemberId(target)))
     );
     cluster.propose("still").await;
 }
@@ -200,7 +201,7 @@ async fn a_failed_transfer_does_not_stop_writes() {
     // The target still looks healthy when the transfer starts.
     cluster.network.isolate(target);
     let timeout = Duration::from_millis(400);
-    let result = cluster.consensus(leader).transfer_leader(target, timeout).await;
+    let result = cluster.consensus(leader).transfer_leader(MemberId(target), timeout).await;
     assert!(
         matches!(result, Err(TransferError::TimedOut(_) | TransferError::Unreachable(_))),
         "{result:?}"
@@ -369,7 +370,7 @@ async fn a_leader_works_while_its_disk_reads_old_entries() {
     }
     let references = Arc::strong_count(&files);
     let slow_disk = files.lock().await;
-    let learner = MembershipChange::AddLearner(2);
+    let learner = MembershipChange::AddLearner(MemberId(2));
     cluster.change(1, learner).await.unwrap();
     cluster.start(2);
     let reads = || (Arc::strong_count(&files) > references).then_some(());

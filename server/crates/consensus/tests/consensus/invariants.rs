@@ -9,7 +9,7 @@ use metastore_consensus::state_machine::{
 };
 use metastore_consensus::testing::{Invariants, invariants};
 use metastore_consensus::{EntryLog, force_single_member};
-use metastore_proto::peer;
+use metastore_proto::{MemberId, peer};
 use metastore_raft_log::{
     Completion, LogEntry, LogIdentity, LogOptions, LogPosition, RaftLog, RealDisk,
 };
@@ -194,7 +194,7 @@ async fn a_forced_new_cluster_violates_nothing() {
         cluster.stop(member).await;
     }
     let log = open_log(&cluster.directory.path().join("1/log"), 1);
-    force_single_member(&log, 1, Bytes::new()).unwrap();
+    force_single_member(&log, MemberId(1), Bytes::new()).unwrap();
     log.close();
     cluster.start(1);
     cluster.propose("after").await;

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use metastore_consensus::{ProposeError, ReadIndexError, form_cluster};
-use metastore_proto::Term;
+use metastore_proto::{MemberId, Term};
 
 use super::cluster::{Cluster, eventually, open_log, test_options, with_timeout};
 
@@ -21,7 +21,7 @@ async fn a_sole_member_elects_itself_proposes_and_reads() {
     assert_eq!(cluster.read(1).await.len(), 2);
     let status = consensus.status();
     assert!(status.is_leader && !status.is_learner);
-    assert_eq!(status.leader, Some(1));
+    assert_eq!(status.leader, Some(MemberId(1)));
     assert_eq!(status.applied.unwrap().index, second.index);
     assert_eq!(consensus.term(), status.term);
     assert!(consensus.progress().is_empty());
@@ -29,7 +29,7 @@ async fn a_sole_member_elects_itself_proposes_and_reads() {
     cluster.stop(1).await;
     let log = open_log(&cluster.directory.path().join("1/log"), 1);
     let before = log.state();
-    form_cluster(&log, 1, [1].into()).unwrap();
+    form_cluster(&log, MemberId(1), [1].map(MemberId).into()).unwrap();
     assert_eq!(log.state(), before);
 }
 
@@ -104,7 +104,7 @@ async fn a_failing_state_machine_is_fatal() {
 fn a_member_that_is_not_among_the_voters_cannot_initialize() {
     let directory = tempfile::tempdir().unwrap();
     let log = open_log(directory.path(), 1);
-    let error = form_cluster(&log, 1, [2, 3].into()).unwrap_err();
+    let error = form_cluster(&log, MemberId(1), [2, 3].map(MemberId).into()).unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::InvalidInput);
     assert_eq!(log.state().last, None);
 }

@@ -12,6 +12,7 @@ use metastore_consensus::{
     BoxedStream, Connector, Consensus, ConsensusOptions, Listener, Negotiation, PEER_MAGIC,
     PeerAddress, form_cluster,
 };
+use metastore_proto::MemberId;
 use metastore_proto::peer::{Channel, Hello};
 use metastore_raft_log::{LogIdentity, LogOptions, RaftLog, RealDisk};
 use parking_lot::Mutex;
@@ -197,10 +198,13 @@ async fn start(
     let log =
         RaftLog::open_inline(Arc::new(RealDisk), &directory.join("log"), identity, log_options)
             .unwrap();
-    form_cluster(&log, member, [1, 2, 3].into()).unwrap();
+    form_cluster(&log, MemberId(member), [1, 2, 3].map(MemberId).into()).unwrap();
     let toy = Arc::new(Toy::open(&directory.join("toy")));
-    let options =
-        ConsensusOptions { member_id: member, random_seed: Some(seed), ..options.clone() };
+    let options = ConsensusOptions {
+        member_id: MemberId(member),
+        random_seed: Some(seed),
+        ..options.clone()
+    };
     let consensus = Consensus::start_in_current_runtime(
         options,
         log,
@@ -222,7 +226,7 @@ async fn start_three(
     network: &Arc<Network>,
     seed: u64,
 ) -> BTreeMap<u64, (Consensus, Arc<Toy>)> {
-    let options = ConsensusOptions::new(CLUSTER, 0);
+    let options = ConsensusOptions::new(CLUSTER, MemberId(0));
     start_three_with(directory, pipes, network, &options, seed).await
 }
 
@@ -245,7 +249,7 @@ async fn agreed_leader(members: &BTreeMap<u64, (Consensus, Arc<Toy>)>) -> u64 {
     eventually("a leader", || {
         let leader = members[&1].0.leader()?;
         let mut all = members.values();
-        all.all(|(one, _)| one.leader() == Some(leader)).then_some(leader)
+        all.all(|(one, _)| one.leader() == Some(leader)).then_some(leader.0)
     })
     .await
 }
@@ -259,7 +263,7 @@ async fn assert_steady(latency: Duration, heartbeat: Duration, election: Duratio
     let options = ConsensusOptions {
         heartbeat_interval: heartbeat,
         election_timeout: election,
-        ..ConsensusOptions::new(CLUSTER, 0)
+        ..ConsensusOptions::new(CLUSTER, MemberId(0))
     };
     let members = start_three_with(directory.path(), &pipes, &Arc::default(), &options, seed).await;
     let leader = agreed_leader(&members).await;
@@ -375,7 +379,7 @@ async fn outage(seed: u64, is_refusing: bool, latency: Duration) -> Duration {
     let pipes = Arc::new(Pipes { latency, ..Pipes::default() });
     let network = Arc::default();
     let mut members = start_three(directory.path(), &pipes, &network, seed).await;
-    let leader = eventually("a leader", || members[&1].0.leader()).await;
+    let leader = eventually("a leader", || members[&1].0.leader()).await.0;
     let reply = members[&leader].0.propose("simulated".into()).await;
     reply.unwrap();
     if is_refusing {
@@ -388,7 +392,7 @@ async fn outage(seed: u64, is_refusing: bool, latency: Duration) -> Duration {
     eventually("another leader", || {
         let mut leaders = survivors.iter().map(Consensus::leader);
         let first = leaders.next()??;
-        (first != leader && leaders.all(|other| other == Some(first))).then_some(())
+        (first.0 != leader && leaders.all(|other| other == Some(first))).then_some(())
     })
     .await;
     let outage = contact.elapsed();
@@ -445,7 +449,7 @@ async fn a_leader_that_still_has_a_connection_stays() {
     let members = start_three(directory.path(), &pipes, &network, seed).await;
     let members: BTreeMap<u64, Consensus> =
         members.into_iter().map(|(id, (consensus, _))| (id, consensus)).collect();
-    let leader = eventually("a leader", || members[&1].leader()).await;
+    let leader = eventually("a leader", || members[&1].leader()).await.0;
     members[&leader].propose("first".into()).await.unwrap();
     let term = members[&leader].status().term;
     pipes.listeners.lock().remove(&(leader as u16));
@@ -462,7 +466,11 @@ async fn a_leader_that_still_has_a_connection_stays() {
     }
     for consensus in members.values() {
         let status = consensus.status();
-        assert_eq!((status.leader, status.term), (Some(leader), term), "random_seed = {seed}");
+        assert_eq!(
+            (status.leader, status.term),
+            (Some(MemberId(leader)), term),
+            "random_seed = {seed}"
+        );
     }
 }
 
@@ -473,7 +481,7 @@ async fn a_pause_below_the_election_timeout_causes_no_election() {
     let directory = tempfile::tempdir().unwrap();
     let (pipes, network) = (Arc::<Pipes>::default(), Arc::default());
     let members = start_three(directory.path(), &pipes, &network, seed).await;
-    let leader = eventually("a leader", || members[&1].0.leader()).await;
+    let leader = eventually("a leader", || members[&1].0.leader()).await.0;
     let (consensus, _) = &members[&leader];
     consensus.propose("first".into()).await.unwrap();
     let term = consensus.status().term;
@@ -492,7 +500,7 @@ async fn a_leader_that_cannot_receive_is_replaced() {
     let directory = tempfile::tempdir().unwrap();
     let (pipes, network) = (Arc::<Pipes>::default(), Arc::default());
     let members = start_three(directory.path(), &pipes, &network, seed).await;
-    let leader = eventually("a leader", || members[&1].0.leader()).await;
+    let leader = eventually("a leader", || members[&1].0.leader()).await.0;
     members[&leader].0.propose("first".into()).await.unwrap();
     *pipes.inbound_blocked.lock() = Some(leader);
     let others: Vec<&Consensus> = members
@@ -501,7 +509,7 @@ async fn a_leader_that_cannot_receive_is_replaced() {
         .map(|(_, (consensus, _))| consensus)
         .collect();
     eventually("another leader", || {
-        let next = others[0].leader().filter(|next| *next != leader)?;
+        let next = others[0].leader().filter(|next| next.0 != leader)?;
         (others[1].leader() == Some(next)).then_some(())
     })
     .await;
@@ -512,11 +520,11 @@ async fn a_leader_that_cannot_receive_is_replaced() {
 async fn a_leader_that_connects_but_gets_no_responses_is_replaced() {
     let directory = tempfile::tempdir().unwrap();
     let pipes = Arc::<Pipes>::default();
-    let options = ConsensusOptions::new(CLUSTER, 0);
+    let options = ConsensusOptions::new(CLUSTER, MemberId(0));
     let (members, leader) = start_settled(directory.path(), &pipes, &options, 1).await;
     *pipes.only_handshakes.lock() = Some(leader);
     let (follower, _) = &members[&(leader % 3 + 1)];
-    eventually("another leader", || follower.leader().filter(|next| *next != leader)).await;
+    eventually("another leader", || follower.leader().filter(|next| next.0 != leader)).await;
 }
 
 /// Its early heartbeats use the control connection, and are confirmed.
@@ -524,12 +532,12 @@ async fn a_leader_that_connects_but_gets_no_responses_is_replaced() {
 async fn a_leader_without_append_connections_steps_down() {
     let directory = tempfile::tempdir().unwrap();
     let pipes = Arc::<Pipes>::default();
-    let options = ConsensusOptions::new(CLUSTER, 0);
+    let options = ConsensusOptions::new(CLUSTER, MemberId(0));
     let (members, leader) = start_settled(directory.path(), &pipes, &options, 1).await;
     *pipes.no_appends.lock() = Some(leader);
     let (former, _) = &members[&leader];
-    let next = eventually("another leader", || former.leader().filter(|next| *next != leader));
-    members[&next.await].0.propose("second".into()).await.unwrap();
+    let next = eventually("another leader", || former.leader().filter(|next| next.0 != leader));
+    members[&next.await.0].0.propose("second".into()).await.unwrap();
 }
 
 /// With one heartbeat in flight at a time, the last confirmation would be up to two round trips old.
@@ -569,7 +577,7 @@ async fn a_large_write_on_a_slow_link_is_limited_only_by_bandwidth() {
         let seed = metastore_mutations::seed();
         let directory = tempfile::tempdir().unwrap();
         let pipes = Arc::<Pipes>::default();
-        let options = ConsensusOptions::new(CLUSTER, 0);
+        let options = ConsensusOptions::new(CLUSTER, MemberId(0));
         let (members, leader) = start_settled(directory.path(), &pipes, &options, seed).await;
         for member in 1..=3 {
             pipes.limit_bandwidth(member, bytes_per_second);
@@ -595,11 +603,11 @@ async fn a_small_call_does_not_wait_for_large_ones() {
     let seed = metastore_mutations::seed();
     let directory = tempfile::tempdir().unwrap();
     let pipes = Arc::<Pipes>::default();
-    let options = ConsensusOptions::new(CLUSTER, 0);
+    let options = ConsensusOptions::new(CLUSTER, MemberId(0));
     let (members, leader) = start_settled(directory.path(), &pipes, &options, seed).await;
     let (follower, _) = &members[&(leader % 3 + 1)];
     let limit = Duration::from_secs(60);
-    let call = |bytes| follower.call_peer(leader, ECHO, vec![7; bytes].into(), limit);
+    let call = |bytes| follower.call_peer(MemberId(leader), ECHO, vec![7; bytes].into(), limit);
     call(1).await.unwrap();
     pipes.limit_bandwidth(leader, 2_000_000);
     let started = Instant::now();
@@ -636,7 +644,7 @@ async fn a_member_that_needs_a_snapshot_gets_one_while_clients_write() {
     let options = ConsensusOptions {
         snapshot_entries: 40,
         snapshot_catchup_entries: 10,
-        ..ConsensusOptions::new(CLUSTER, 0)
+        ..ConsensusOptions::new(CLUSTER, MemberId(0))
     };
     let (members, leader) = start_settled(directory.path(), &pipes, &options, seed).await;
     let (consensus, _) = &members[&leader];
@@ -669,7 +677,7 @@ async fn a_snapshot_needs_no_new_connection() {
     let options = ConsensusOptions {
         snapshot_entries: 40,
         snapshot_catchup_entries: 10,
-        ..ConsensusOptions::new(CLUSTER, 0)
+        ..ConsensusOptions::new(CLUSTER, MemberId(0))
     };
     let (members, leader) = start_settled(directory.path(), &pipes, &options, 1).await;
     let (behind, next) = (leader % 3 + 1, (leader + 1) % 3 + 1);
@@ -683,7 +691,7 @@ async fn a_snapshot_needs_no_new_connection() {
     })
     .await;
     writing.abort();
-    members[&leader].0.transfer_leader(next, Duration::from_secs(2)).await.unwrap();
+    members[&leader].0.transfer_leader(MemberId(next), Duration::from_secs(2)).await.unwrap();
     eventually("a snapshot", || (toy.installed.load(Ordering::Relaxed) > 0).then_some(())).await;
 }
 
@@ -696,7 +704,7 @@ async fn a_stalled_snapshot_does_not_block_the_next_one() {
     let options = ConsensusOptions {
         snapshot_entries: 40,
         snapshot_catchup_entries: 10,
-        ..ConsensusOptions::new(CLUSTER, 0)
+        ..ConsensusOptions::new(CLUSTER, MemberId(0))
     };
     let (members, leader) = start_settled(directory.path(), &pipes, &options, seed).await;
     let (consensus, _) = &members[&leader];
@@ -713,7 +721,7 @@ async fn a_stalled_snapshot_does_not_block_the_next_one() {
     *pipes.inbound_blocked.lock() = None;
     eventually("the member receives a snapshot", || {
         let counters = members[&behind].0.counters();
-        let from_leader = counters.peers.get(&leader)?;
+        let from_leader = counters.peers.get(&MemberId(leader))?;
         (from_leader.snapshots_received.in_flight > 0).then_some(())
     })
     .await;
@@ -736,8 +744,10 @@ async fn the_log_does_not_grow_for_a_follower_that_never_catches_up() {
     let seed = metastore_mutations::seed();
     let directory = tempfile::tempdir().unwrap();
     let pipes = Arc::<Pipes>::default();
-    let options =
-        ConsensusOptions { log_bytes_max: LOG_BYTES_MAX, ..ConsensusOptions::new(CLUSTER, 0) };
+    let options = ConsensusOptions {
+        log_bytes_max: LOG_BYTES_MAX,
+        ..ConsensusOptions::new(CLUSTER, MemberId(0))
+    };
     let (members, leader) = start_settled(directory.path(), &pipes, &options, seed).await;
     let (consensus, _) = &members[&leader];
     pipes.limit_bandwidth(leader % 3 + 1, 5_000);
@@ -761,13 +771,13 @@ async fn a_transfer_that_fails_does_not_hold_up_writes() {
     let seed = metastore_mutations::seed();
     let directory = tempfile::tempdir().unwrap();
     let pipes = Arc::<Pipes>::default();
-    let options = ConsensusOptions::new(CLUSTER, 0);
+    let options = ConsensusOptions::new(CLUSTER, MemberId(0));
     let (members, leader) = start_settled(directory.path(), &pipes, &options, seed).await;
     let (consensus, _) = &members[&leader];
     let target = leader % 3 + 1;
     *pipes.inbound_blocked.lock() = Some(target);
     let timeout = Duration::from_millis(300);
-    let transferred = consensus.transfer_leader(target, timeout).await;
+    let transferred = consensus.transfer_leader(MemberId(target), timeout).await;
     transferred.unwrap_err();
     let failed = Instant::now();
     while consensus.propose("after".into()).await.is_err() {
@@ -783,7 +793,7 @@ async fn a_false_leader_loss_does_not_shorten_the_election_timeout() {
     let seed = metastore_mutations::seed();
     let directory = tempfile::tempdir().unwrap();
     let pipes = Arc::<Pipes>::default();
-    let options = ConsensusOptions::new(CLUSTER, 0);
+    let options = ConsensusOptions::new(CLUSTER, MemberId(0));
     let (members, leader) = start_settled(directory.path(), &pipes, &options, seed).await;
     let (consensus, _) = &members[&leader];
     let term = consensus.status().term;
@@ -818,7 +828,7 @@ async fn followers_apply_and_read_without_waiting_for_a_heartbeat() {
         members.into_iter().map(|(id, (consensus, _))| (id, consensus)).collect();
     let leader = eventually("a leader", || {
         let leader = members[&1].leader()?;
-        members.values().all(|one| one.leader() == Some(leader)).then_some(leader)
+        members.values().all(|one| one.leader() == Some(leader)).then_some(leader.0)
     })
     .await;
     let mut slowest = [Duration::ZERO; 3];

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use metastore_consensus::state_machine::StateMachine;
 use metastore_consensus::{ConsensusOptions, MembershipChange, prepare_tcp};
+use metastore_proto::MemberId;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpListener;
 
@@ -106,7 +107,7 @@ async fn a_new_learner_begins_with_a_snapshot() {
     let mut cluster = Cluster::of(1, options()).await;
     outgrow_the_log(&cluster).await;
     cluster.start(2);
-    cluster.change(1, MembershipChange::AddLearner(2)).await.unwrap();
+    cluster.change(1, MembershipChange::AddLearner(MemberId(2))).await.unwrap();
     cluster.propose("more").await;
     cluster.converge().await;
     assert!(cluster.member(2).toy.installed.load(Ordering::Relaxed) >= 1);
@@ -118,7 +119,9 @@ async fn a_new_learner_begins_with_a_snapshot() {
 
 /// Adds a voter that has to catch up from a snapshot.
 async fn add_by_snapshot(cluster: &Cluster, leader: u64, added: u64) {
-    for change in [MembershipChange::AddLearner(added), MembershipChange::Promote(added)] {
+    for change in
+        [MembershipChange::AddLearner(MemberId(added)), MembershipChange::Promote(MemberId(added))]
+    {
         cluster.change(leader, change).await.unwrap();
         cluster.converge().await;
     }
@@ -136,7 +139,7 @@ async fn a_leader_whose_snapshot_predates_its_log_builds_a_new_one() {
     add_by_snapshot(&cluster, 1, 2).await;
     assert_eq!(cluster.member(2).toy.current_snapshot(), None);
 
-    let transferred = cluster.consensus(1).transfer_leader(2, TIMEOUT);
+    let transferred = cluster.consensus(1).transfer_leader(MemberId(2), TIMEOUT);
     with_timeout("a transfer of leadership", transferred).await.unwrap();
     cluster.start(3);
     add_by_snapshot(&cluster, 2, 3).await;

@@ -9,11 +9,11 @@ use futures::FutureExt;
 use metastore_consensus::{ChangeError, MembershipChange, TransferError};
 use metastore_data_directory::ids as identity;
 use metastore_network::ListenUrl;
-use metastore_proto::RequestError;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::internal::{
     MemberRecord, MemberUpdate, MembershipCommand, command::Request, membership_command::Change,
 };
+use metastore_proto::{MemberId, RequestError};
 use metastore_replication::{
     APPLY_BACKLOG_ENTRIES_MAX, LeaderCallError, LeaderOnlyHandler, PeerCall,
 };
@@ -61,7 +61,7 @@ impl Member {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let member = MemberRecord {
             // etcd omits the cluster token from the IDs of members added later.
-            id: identity::added_member_id(&peer_urls, "", now.cast_signed()),
+            id: identity::added_member_id(&peer_urls, "", now.cast_signed()).0,
             name: String::new(),
             peer_urls,
             client_urls: Vec::new(),
@@ -75,16 +75,16 @@ impl Member {
     ///
     /// # Errors
     /// `MemberNotFound`, or an error from [`Self::change_members`].
-    pub async fn remove_member(&self, id: u64) -> Result<Vec<MemberRecord>, RequestError> {
-        self.change_members(Change::Remove(id)).await
+    pub async fn remove_member(&self, id: MemberId) -> Result<Vec<MemberRecord>, RequestError> {
+        self.change_members(Change::Remove(id.0)).await
     }
 
     /// Promotes a learner to voter and returns the member list.
     ///
     /// # Errors
     /// `MemberNotFound`, `MemberNotLearner`, or `LearnerNotReady`, which can be retried once it has caught up.
-    pub async fn promote_member(&self, id: u64) -> Result<Vec<MemberRecord>, RequestError> {
-        self.change_members(Change::Promote(id)).await
+    pub async fn promote_member(&self, id: MemberId) -> Result<Vec<MemberRecord>, RequestError> {
+        self.change_members(Change::Promote(id.0)).await
     }
 
     /// Updates a member's peer URLs and returns the member list.
@@ -93,10 +93,10 @@ impl Member {
     /// `MemberNotFound`, `PeerURLExist`, `RequestTooManyRequests` or `Stopped`.
     pub async fn update_member(
         &self,
-        id: u64,
+        id: MemberId,
         peer_urls: Vec<String>,
     ) -> Result<Vec<MemberRecord>, RequestError> {
-        let request = Request::MemberUpdate(MemberUpdate { id, peer_urls });
+        let request = Request::MemberUpdate(MemberUpdate { id: id.0, peer_urls });
         self.replication.check_backlog(APPLY_BACKLOG_ENTRIES_MAX)?;
         let pending = self.pending_requests().register();
         let command = self.replication.encode(request, &pending, "", 0)?;
@@ -107,11 +107,15 @@ impl Member {
     ///
     /// # Errors
     /// `NotLeader`, `BadLeaderTransferee`, `MemberNotFound`, or `Unknown` if the call or the transfer times out.
-    pub async fn move_leader_from(&self, leader: u64, target: u64) -> Result<(), RequestError> {
+    pub async fn move_leader_from(
+        &self,
+        leader: MemberId,
+        target: MemberId,
+    ) -> Result<(), RequestError> {
         if self.is_this_member(leader) {
             return self.move_leader(target).await;
         }
-        let target = Bytes::copy_from_slice(&target.to_be_bytes());
+        let target = Bytes::copy_from_slice(&target.0.to_be_bytes());
         let timeout = self.replication.request_timeout();
         self.call_member(leader, PeerCall::MoveLeader, target, timeout).await
     }
@@ -120,7 +124,7 @@ impl Member {
     ///
     /// # Errors
     /// `NotLeader`, `BadLeaderTransferee` if the target is not a voter, or `Unknown` if the transfer times out.
-    pub async fn move_leader(&self, target: u64) -> Result<(), RequestError> {
+    pub async fn move_leader(&self, target: MemberId) -> Result<(), RequestError> {
         if !self.replication.is_leader() {
             return Err(EtcdError::NotLeader.into());
         }
@@ -161,7 +165,7 @@ impl Member {
         if self.replication.leader().is_none() {
             match &change {
                 Change::Add(member) => self.check_can_add(member)?,
-                Change::Remove(id) => self.check_can_remove(*id)?,
+                Change::Remove(id) => self.check_can_remove(MemberId(*id))?,
                 Change::Promote(_) | Change::ForceSingle(_) => {}
             }
         }
@@ -172,7 +176,7 @@ impl Member {
         let before = self.replication.consensus.applied_term();
         let mut result = self.pending_requests().register();
         let command = MembershipCommand {
-            origin_member: self.replication.member_id,
+            origin_member: self.replication.member_id.0,
             request_id: result.id(),
             change: Some(change.clone()),
         };
@@ -261,15 +265,15 @@ impl Member {
                 // In openraft a membership takes effect when appended, in etcd only when committed. A new member
                 // cannot start until its addition is committed, so it must not count towards that quorum. It joins as
                 // a learner, and `auto_promote_learners` promotes it once it has caught up.
-                MembershipChange::AddLearner(member.id)
+                MembershipChange::AddLearner(member.id())
             }
             Change::Remove(id) => {
-                self.check_can_remove(*id)?;
-                MembershipChange::Remove(*id)
+                self.check_can_remove(MemberId(*id))?;
+                MembershipChange::Remove(MemberId(*id))
             }
             Change::Promote(id) => {
-                self.check_can_promote(*id)?;
-                MembershipChange::Promote(*id)
+                self.check_can_promote(MemberId(*id))?;
+                MembershipChange::Promote(MemberId(*id))
             }
             Change::ForceSingle(_) => return Err(EtcdError::MemberNotFound.into()),
         };
@@ -297,12 +301,12 @@ impl Member {
     }
 
     /// Members that were added as voters, are still Raft learners, and have caught up.
-    fn ready_for_promotion(&self) -> Vec<u64> {
+    fn ready_for_promotion(&self) -> Vec<MemberId> {
         let directory = self.directory.current();
         let voters = self.replication.consensus.voters();
         directory
             .voters()
-            .map(|member| member.id)
+            .map(|member| member.id())
             .filter(|id| !voters.contains(id))
             .filter(|id| self.replication.contacts.active_for(*id).is_some())
             .filter(|id| self.replication.consensus.has_caught_up(*id) == Some(true))
@@ -316,7 +320,7 @@ impl Member {
         (started == 1 && members == 2) || started >= quorum_of(members)
     }
 
-    fn check_can_promote(&self, id: u64) -> Result<(), LeaderCallError> {
+    fn check_can_promote(&self, id: MemberId) -> Result<(), LeaderCallError> {
         match self.replication.consensus.has_caught_up(id) {
             Some(true) => {}
             Some(false) => return Err(EtcdError::LearnerNotReady.into()),
@@ -338,7 +342,7 @@ impl Member {
         Ok(())
     }
 
-    fn check_can_remove(&self, id: u64) -> Result<(), RequestError> {
+    fn check_can_remove(&self, id: MemberId) -> Result<(), RequestError> {
         if !self.options.strict_reconfig_check {
             return Ok(());
         }
@@ -365,15 +369,15 @@ impl Member {
         Ok(())
     }
 
-    fn voter_ids(&self) -> BTreeSet<u64> {
-        self.directory.current().voters().map(|member| member.id).collect()
+    fn voter_ids(&self) -> BTreeSet<MemberId> {
+        self.directory.current().voters().map(|member| member.id()).collect()
     }
 
     /// Counts the voters that have started (published a name) and all voters, excluding `except`.
-    fn started_voters(&self, except: Option<u64>) -> (usize, usize) {
+    fn started_voters(&self, except: Option<MemberId>) -> (usize, usize) {
         let directory = self.directory.current();
         let voters: Vec<_> =
-            directory.voters().filter(|member| Some(member.id) != except).collect();
+            directory.voters().filter(|member| Some(member.id()) != except).collect();
         let started = voters.iter().filter(|member| !member.name.is_empty()).count();
         (started, voters.len())
     }

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use metastore_data_directory::members::{
     CLUSTER_VERSION_KEY, DOWNGRADE_KEY, Directory, member_key, removed_key,
 };
+use metastore_proto::MemberId;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::internal::command::Request;
 use metastore_proto::internal::{
@@ -50,7 +51,7 @@ impl MemberDirectory {
     }
 
     /// Whether `id` is a learner now; cheaper than [`MemberDirectory::current`].
-    pub fn is_learner(&self, id: u64) -> bool {
+    pub fn is_learner(&self, id: MemberId) -> bool {
         self.current.load().is_learner(id)
     }
 
@@ -88,7 +89,7 @@ impl MemberDirectory {
             for member in bootstrap.members {
                 log_addition(&member);
                 put_member(applier, &member);
-                directory.members.insert(member.id, member);
+                directory.members.insert(member.id(), member);
             }
         });
     }
@@ -107,21 +108,23 @@ impl MemberDirectory {
         self.change(|directory| match change {
             membership_command::Change::Add(member) => {
                 put_member(applier, &member);
-                directory.members.insert(member.id, member);
+                directory.members.insert(member.id(), member);
             }
             membership_command::Change::Remove(id) => {
-                applier.delete_row(Table::Members, member_key(id));
-                applier.put_row(Table::Members, removed_key(id), Bytes::new());
-                directory.members.remove(&id);
-                directory.removed.insert(id);
+                applier.delete_row(Table::Members, member_key(MemberId(id)));
+                applier.put_row(Table::Members, removed_key(MemberId(id)), Bytes::new());
+                directory.members.remove(&MemberId(id));
+                directory.removed.insert(MemberId(id));
             }
             membership_command::Change::Promote(id) => {
-                if let Some(member) = directory.members.get_mut(&id) {
+                if let Some(member) = directory.members.get_mut(&MemberId(id)) {
                     member.is_learner = false;
                     put_member(applier, member);
                 }
             }
-            membership_command::Change::ForceSingle(id) => force_single(applier, directory, id),
+            membership_command::Change::ForceSingle(id) => {
+                force_single(applier, directory, MemberId(id))
+            }
         });
         self.list()
     }
@@ -129,7 +132,7 @@ impl MemberDirectory {
     /// Applies a started member's name and client URLs.
     fn apply_publish(&self, applier: &mut Applier, publish: MemberPublish) {
         self.change(|directory| {
-            if let Some(member) = directory.members.get_mut(&publish.id) {
+            if let Some(member) = directory.members.get_mut(&MemberId(publish.id)) {
                 member.name = publish.name;
                 member.client_urls = publish.client_urls;
                 put_member(applier, member);
@@ -140,7 +143,8 @@ impl MemberDirectory {
     /// Applies a member's new peer URLs.
     fn apply_update(&self, applier: &mut Applier, update: MemberUpdate) -> Result<(), EtcdError> {
         let directory = self.current();
-        if directory.removed.contains(&update.id) || !directory.members.contains_key(&update.id) {
+        let id = MemberId(update.id);
+        if directory.removed.contains(&id) || !directory.members.contains_key(&id) {
             return Err(EtcdError::MemberNotFound);
         }
         let is_url_in_use = directory.members.values().any(|member| {
@@ -156,7 +160,7 @@ impl MemberDirectory {
             "updated member"
         );
         self.change(|directory| {
-            if let Some(member) = directory.members.get_mut(&update.id) {
+            if let Some(member) = directory.members.get_mut(&id) {
                 member.peer_urls = update.peer_urls;
                 put_member(applier, member);
             }
@@ -249,8 +253,9 @@ fn log_cluster_version(before: &Directory, after: &Directory) {
 }
 
 /// Removes all members except `id`, and makes it a voter.
-fn force_single(applier: &mut Applier, directory: &mut Directory, id: u64) {
-    let others: Vec<u64> = directory.members.keys().copied().filter(|other| *other != id).collect();
+fn force_single(applier: &mut Applier, directory: &mut Directory, id: MemberId) {
+    let others: Vec<MemberId> =
+        directory.members.keys().copied().filter(|other| *other != id).collect();
     for other in others {
         applier.delete_row(Table::Members, member_key(other));
         applier.put_row(Table::Members, removed_key(other), Bytes::new());
@@ -264,5 +269,5 @@ fn force_single(applier: &mut Applier, directory: &mut Directory, id: u64) {
 }
 
 fn put_member(applier: &mut Applier, member: &MemberRecord) {
-    applier.put_row(Table::Members, member_key(member.id), member.encode_to_vec().into());
+    applier.put_row(Table::Members, member_key(member.id()), member.encode_to_vec().into());
 }

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use metastore_consensus::{PeerAddress, PeerDirectory};
 use metastore_data_directory::identity::SeedMember;
 use metastore_network::ListenUrl;
-use metastore_proto::RequestError;
 use metastore_proto::error_text::EtcdError;
+use metastore_proto::{MemberId, RequestError};
 use metastore_replication::{LeaderCallError, PeerCall, PeerResponse};
 use prost::Message;
 
@@ -33,7 +33,7 @@ impl Peers {
 }
 
 impl PeerDirectory for Peers {
-    fn addresses(&self, member: u64) -> Vec<PeerAddress> {
+    fn addresses(&self, member: MemberId) -> Vec<PeerAddress> {
         let directory = self.directory.current();
         let urls = match directory.members.get(&member) {
             Some(member) => &member.peer_urls,
@@ -48,11 +48,11 @@ impl PeerDirectory for Peers {
             .collect()
     }
 
-    fn is_removed(&self, member: u64) -> bool {
+    fn is_removed(&self, member: MemberId) -> bool {
         self.directory.current().removed.contains(&member)
     }
 
-    fn is_member(&self, member: u64) -> bool {
+    fn is_member(&self, member: MemberId) -> bool {
         let directory = self.directory.current();
         directory.members.contains_key(&member)
             || (!directory.removed.contains(&member)
@@ -62,8 +62,8 @@ impl PeerDirectory for Peers {
 
 impl Member {
     /// Whether a request's member ID refers to this member. 0 means whichever member the client called.
-    pub(crate) fn is_this_member(&self, id: u64) -> bool {
-        id == 0 || id == self.replication.member_id
+    pub(crate) fn is_this_member(&self, id: MemberId) -> bool {
+        id.0 == 0 || id == self.replication.member_id
     }
 
     /// Forwards a request to a peer and returns its response. The caller must have authorized the client.
@@ -72,7 +72,7 @@ impl Member {
     /// `MemberNotFound`, `Unknown` if the peer is unreachable or times out, or the error that it returned.
     pub(crate) async fn call_member<T: Message + Default>(
         &self,
-        member: u64,
+        member: MemberId,
         call: PeerCall,
         body: Bytes,
         timeout: Duration,

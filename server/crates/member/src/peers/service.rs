@@ -9,7 +9,7 @@ use metastore_consensus::{HandlerError, PeerHandler};
 use metastore_network::stream::{BoxedStream, PeekedStream};
 use metastore_proto::internal::MembershipCommand;
 use metastore_proto::peer::{LeaseRenewRequest, LeaseTtlRequest, PeerHashKvRequest};
-use metastore_proto::{LogIndex, version};
+use metastore_proto::{LogIndex, MemberId, version};
 use metastore_replication::{
     LeaderCallError, LeaderOnlyHandler, LeaderOnlyRequest, PeerCall, PeerResponse, ProposeResponse,
     decode_proposal,
@@ -67,7 +67,7 @@ async fn handle_as_leader<Req: LeaderOnlyRequest>(
 
 async fn dispatch(
     member: Arc<Member>,
-    from: u64,
+    from: MemberId,
     call: PeerCall,
     body: Bytes,
 ) -> Result<Bytes, HandlerError> {
@@ -92,7 +92,7 @@ async fn dispatch(
         )),
         PeerCall::MoveLeader => {
             let target: [u8; 8] = body[..].try_into().map_err(|_| "invalid body length")?;
-            let moved = member.move_leader(u64::from_be_bytes(target)).await;
+            let moved = member.move_leader(MemberId(u64::from_be_bytes(target))).await;
             Ok(PeerResponse::write(moved.map_err(LeaderCallError::from)))
         }
         PeerCall::HashKv => {
@@ -128,7 +128,7 @@ async fn dispatch(
 impl PeerHandler for PeerService {
     fn call(
         &self,
-        from: u64,
+        from: MemberId,
         method: u32,
         body: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, HandlerError>> {

@@ -9,7 +9,6 @@ use futures::FutureExt;
 use metastore_consensus::state_machine::StateMachine as _;
 use metastore_data_directory::engines::EngineKind;
 use metastore_keyspace::StateOptions;
-use metastore_proto::KeyValue;
 use metastore_proto::authpb::Permission;
 use metastore_proto::etcdserverpb::compare::TargetUnion;
 use metastore_proto::etcdserverpb::request_op::Request as Operation;
@@ -25,6 +24,7 @@ use metastore_proto::internal::{
     MemberPublish, MirrorBatch, UserAddCommand,
 };
 use metastore_proto::mvccpb::Event;
+use metastore_proto::{KeyValue, MemberId};
 use metastore_store::validate;
 use metastore_tokens::TokenProvider;
 use metastore_watch::HubOptions;
@@ -66,7 +66,7 @@ fn open(kind: EngineKind, dir: &Path) -> Arc<StateMachine> {
     let pending_requests = PendingRequests::new(1);
     let state = State::open(engine, TokenProvider::None, None, pending_requests, options).unwrap();
     let pending_requests = PendingRequests::new(1);
-    Arc::new(StateMachine::open(1, engines, Arc::new(state), pending_requests).unwrap())
+    Arc::new(StateMachine::open(MemberId(1), engines, Arc::new(state), pending_requests).unwrap())
 }
 
 impl Member {
