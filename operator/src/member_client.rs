@@ -11,6 +11,7 @@ use hyper_util::rt::TokioIo;
 use metastore_certificates::{Authorities, certified_key, client_config};
 use metastore_operator_api::{CutoverTask, MirrorPhase, MirrorStatus, names};
 use metastore_operator_core::{Alarm, AlarmKind, ListedMember, ProbeResponse, StorageState};
+use metastore_proto::error_text::EtcdError::{self, RoleAlreadyExist, UserAlreadyExist};
 use metastore_proto::etcdserverpb::auth_client::AuthClient;
 use metastore_proto::etcdserverpb::cluster_client::ClusterClient;
 use metastore_proto::etcdserverpb::kv_client::KvClient;
@@ -48,6 +49,13 @@ pub enum CallError {
     /// The request may have taken effect. Observe the cluster before doing anything else.
     #[error("outcome unknown: {0}")]
     Unknown(String),
+}
+
+impl CallError {
+    /// Whether the member rejected the request with the `expected` etcd error.
+    pub(crate) fn is(&self, expected: EtcdError) -> bool {
+        matches!(self, Self::Rejected(text) if text.contains(expected.text()))
+    }
 }
 
 impl From<Status> for CallError {
@@ -301,7 +309,7 @@ impl MemberClient {
         )
         .await
         {
-            Err(CallError::Rejected(text)) if text.contains("has been compacted") => Ok(()),
+            Err(error) if error.is(EtcdError::Compacted) => Ok(()),
             Err(error) => Err(error),
             Ok(_) => Ok(()),
         }
@@ -386,9 +394,7 @@ impl MemberClient {
         let request = self.request(message, CHANGE_TIMEOUT);
         match with_timeout(CHANGE_TIMEOUT, self.auth().authenticate(request)).await {
             Ok(response) => Ok(Some(response.token)),
-            Err(CallError::Rejected(text)) if text.contains("authentication is not enabled") => {
-                Ok(None)
-            }
+            Err(error) if error.is(EtcdError::AuthNotEnabled) => Ok(None),
             Err(error) => Err(error),
         }
     }
@@ -459,7 +465,7 @@ impl MemberClient {
 fn already_exists<T>(result: Result<T, CallError>) -> Result<bool, CallError> {
     match result {
         Ok(_) => Ok(false),
-        Err(CallError::Rejected(text)) if text.contains("already exists") => Ok(true),
+        Err(error) if error.is(UserAlreadyExist) || error.is(RoleAlreadyExist) => Ok(true),
         Err(error) => Err(error),
     }
 }

@@ -3,6 +3,7 @@
 use metastore_operator_api::Access;
 use metastore_operator_core::{KeyRange, USER_ROLE_PREFIX, UserChange, UserObservation};
 use metastore_proto::authpb::{Permission, permission::Type};
+use metastore_proto::error_text::EtcdError::{RoleNotFound, UserNotFound};
 use metastore_proto::etcdserverpb as pb;
 
 use super::{CHANGE_TIMEOUT, CallError, MemberClient, already_exists, with_timeout};
@@ -103,7 +104,7 @@ fn role_of(user: &str) -> String {
 fn none_if_missing<T>(result: Result<T, CallError>) -> Result<Option<T>, CallError> {
     match result {
         Ok(response) => Ok(Some(response)),
-        Err(CallError::Rejected(text)) if text.contains("name not found") => Ok(None),
+        Err(error) if error.is(UserNotFound) || error.is(RoleNotFound) => Ok(None),
         Err(error) => Err(error),
     }
 }

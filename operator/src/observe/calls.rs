@@ -7,10 +7,11 @@ use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use metastore_operator_api::{MirrorStatus, names};
 use metastore_operator_core::{Login, MemberObservation, Probe, StorageState};
 use metastore_operator_resources::{CONFIG_FILE, Cluster};
+use metastore_proto::error_text::EtcdError;
 
 use super::secrets::Passwords;
 use crate::context::Context;
-use crate::member_client::{CallError, MemberClient, TlsFiles};
+use crate::member_client::{MemberClient, TlsFiles};
 
 pub(crate) fn clients_of(
     context: &Context,
@@ -77,7 +78,7 @@ pub(crate) async fn log_in(
                     }
                     return (Some(true), login);
                 }
-                Err(CallError::Rejected(text)) if text.contains("authentication failed") => {
+                Err(error) if error.is(EtcdError::AuthFailed) => {
                     outcome = (Some(true), Login::Refused);
                     // The other members would reject it too.
                     break;

@@ -28,16 +28,13 @@ pub struct FeatureGate {
     pub default: bool,
     /// What setting it does. Starts with "no effect" if it does nothing.
     pub meaning: &'static str,
+    /// Whether setting it changes anything.
+    pub has_effect: bool,
 }
 
-/// The prefix of the description of a gate without effect.
-const NO_EFFECT: &str = "no effect";
-
 impl FeatureGate {
-    /// Whether setting it changes anything.
-    #[must_use]
-    pub fn has_effect(&self) -> bool {
-        !self.meaning.starts_with(NO_EFFECT)
+    const fn without_effect(self) -> Self {
+        Self { has_effect: false, ..self }
     }
 }
 
@@ -47,7 +44,7 @@ const fn gate(
     default: bool,
     meaning: &'static str,
 ) -> FeatureGate {
-    FeatureGate { name, is_alpha, default, meaning }
+    FeatureGate { name, is_alpha, default, meaning, has_effect: true }
 }
 
 /// The gates of etcd 3.7, by name.
@@ -81,7 +78,8 @@ pub const FEATURE_GATES: &[FeatureGate] = &[
         true,
         false,
         "no effect: checkpoints are always stored, as in etcd since 3.6",
-    ),
+    )
+    .without_effect(),
     gate(
         "PriorityRequest",
         true,
@@ -99,8 +97,10 @@ pub const FEATURE_GATES: &[FeatureGate] = &[
         true,
         false,
         "no effect: defragmentation does not block requests",
-    ),
-    gate("TxnModeWriteWithSharedBuffer", false, true, "no effect: there is no such buffer"),
+    )
+    .without_effect(),
+    gate("TxnModeWriteWithSharedBuffer", false, true, "no effect: there is no such buffer")
+        .without_effect(),
 ];
 
 const ALL_ALPHA: &str = "AllAlpha";
@@ -159,7 +159,7 @@ impl FeatureGates {
         self.set.iter().filter_map(|(name, value)| {
             FEATURE_GATES
                 .iter()
-                .any(|gate| gate.name == name && gate.default != *value && !gate.has_effect())
+                .any(|gate| gate.name == name && gate.default != *value && !gate.has_effect)
                 .then_some(name.as_str())
         })
     }

@@ -105,7 +105,9 @@ impl Printer {
             "protobuf" => Format::Protobuf,
             "table" => Format::Table,
             _ => {
-                return Err(Failure::new(ExitCode::BadFeature, "unsupported output format"));
+                let hint = "--write-out must be simple, fields, json, protobuf or table";
+                let failure = Failure::new(ExitCode::BadFeature, "unsupported output format");
+                return Err(failure.with_hint(Some(hint.to_owned())));
             }
         };
         Ok(Self { format, hex, value_only: false })
