@@ -4,6 +4,27 @@ use std::time::Duration;
 
 use metastore_proto::MemberId;
 
+/// Why a Raft message from a peer could not be handled.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum MessageError {
+    #[error(transparent)]
+    Decode(#[from] prost::DecodeError),
+    #[error("entry {0}: {1}")]
+    Entry(u64, prost::DecodeError),
+    #[error("the {0} has no vote")]
+    NoVote(&'static str),
+    #[error("no {0}")]
+    Missing(&'static str),
+    #[error("unknown control call {0}")]
+    UnknownMethod(u32),
+    #[error("the member is recovering lost log entries")]
+    Recovering,
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+    #[error(transparent)]
+    Core(Box<dyn std::error::Error + Send + Sync>),
+}
+
 /// Why consensus could not be started.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {

@@ -25,6 +25,7 @@ use tokio::time::Instant;
 
 use crate::apply::{FatalReporter, RaftNode};
 use crate::entry_log::EntryLog;
+use crate::error::MessageError::{self, Core, NoVote};
 use crate::raft_types::{log_id_from_message, position, vote_from_message};
 use crate::runtime::{Runtime, run_blocking};
 use crate::state_machine::LogPosition;
@@ -163,22 +164,22 @@ impl RecoveryGate {
         &self,
         raft: &RaftNode,
         confirmation: peer::RecoveryConfirmation,
-    ) -> Result<(), String> {
+    ) -> Result<(), MessageError> {
         if self.can_acknowledge() || confirmation.nonce != self.nonce {
             return Ok(());
         }
         let heartbeat = AppendEntriesRequest {
-            vote: vote_from_message(confirmation.vote.ok_or("the confirmation has no vote")?),
+            vote: vote_from_message(confirmation.vote.ok_or(NoVote("confirmation"))?),
             prev_log_id: None,
             entries: Vec::new(),
             leader_commit: None,
         };
-        let response = raft.append_entries(heartbeat).await.map_err(|error| error.to_string())?;
+        let response = raft.append_entries(heartbeat).await.map_err(|error| Core(error.into()))?;
         if let AppendEntriesResponse::HigherVote(vote) = response {
             // Keeping it is safe. The next append reports it, and the leader steps down.
             tracing::info!(%vote, "this member has a newer vote than the confirmed leader");
         }
-        self.wait_durable().await.map_err(|error| error.to_string())?;
+        self.wait_durable().await?;
         if !self.can_acknowledge() {
             let lost = confirmation.last_log.map(log_id_from_message).map(position);
             tracing::info!(until = ?lost, "a quorum has confirmed the leader; catching up");

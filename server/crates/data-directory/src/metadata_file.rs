@@ -30,13 +30,13 @@ fn checksum(object: &Value) -> u32 {
     crc32c::crc32c(object.to_string().as_bytes())
 }
 
-fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
-    let mut object: Value = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
+fn decode<T: DeserializeOwned>(bytes: &[u8]) -> serde_json::Result<T> {
+    let mut object: Value = serde_json::from_slice(bytes)?;
     let stored = object.as_object_mut().and_then(|fields| fields.remove(CHECKSUM));
     if stored != Some(checksum(&object).into()) {
-        return Err("checksum mismatch".into());
+        return Err(serde::de::Error::custom("checksum mismatch"));
     }
-    serde_json::from_value(object).map_err(|error| error.to_string())
+    serde_json::from_value(object)
 }
 
 /// Reads the file, falling back to its copy, and repairs whichever is damaged. Returns `None` if neither exists.
@@ -54,13 +54,13 @@ pub(crate) fn read<T: Serialize + DeserializeOwned>(
         file.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
     };
     let decoded = |file: &io::Result<Vec<u8>>| {
-        file.as_deref().map_err(ToString::to_string).and_then(decode::<T>)
+        file.as_deref().map_err(serde::de::Error::custom).and_then(decode::<T>)
     };
     let value = match (decoded(&first), decoded(&copy)) {
         (Ok(value), Ok(_)) if first.as_ref().ok() == copy.as_ref().ok() => return Ok(Some(value)),
         (Ok(value), _) => value,
         (Err(reason), Ok(value)) => {
-            tracing::warn!(file = %path.display(), reason, "restoring a metadata file from its copy");
+            tracing::warn!(file = %path.display(), %reason, "restoring a metadata file from its copy");
             value
         }
         _ if is_missing(&first) && is_missing(&copy) => return Ok(None),

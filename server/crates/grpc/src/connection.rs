@@ -291,13 +291,13 @@ pub fn serve(
             }
         };
         if let Err(error) = result {
-            tracing::debug!(error, "client connection ended");
+            tracing::debug!(%error, "client connection ended");
         }
     }
     .boxed()
 }
 
-type ConnectionResult = Result<(), String>;
+type ConnectionResult = io::Result<()>;
 
 async fn serve_socket(
     socket: StreamSocket,
@@ -308,7 +308,7 @@ async fn serve_socket(
     if endpoint.insecure
         && let StreamSocket::Tcp(stream, _) = &socket
     {
-        detected = peek(stream).await.map_err(|error| error.to_string())?;
+        detected = peek(stream).await?;
     }
     let (mut stream, remote) = socket.into_stream();
     let protocol = match detected {
@@ -316,8 +316,7 @@ async fn serve_socket(
         None if !endpoint.insecure => Protocol::Tls,
         // A Unix socket, or a client that sends its first bytes one by one.
         None => {
-            let (protocol, rewound) =
-                read_first(stream).await.map_err(|error| error.to_string())?;
+            let (protocol, rewound) = read_first(stream).await?;
             stream = rewound;
             protocol
         }
@@ -338,7 +337,9 @@ async fn serve_tls(
     serving: &Arc<Serving>,
 ) -> ConnectionResult {
     let Some(tls) = &endpoint.tls else {
-        return Err(format!("{remote} uses TLS, which is not enabled on this port"));
+        return Err(io::Error::other(format!(
+            "{remote} uses TLS, which is not enabled on this port"
+        )));
     };
     let Some(AcceptedConnection { stream, common_name }) = tls.accept(stream, remote).await else {
         return Ok(());
@@ -358,7 +359,7 @@ async fn serve_tls(
     let stream: BoxedStream = Box::new(stream);
     let (protocol, stream) = match negotiated {
         Some(protocol) => (protocol, stream),
-        None => read_first(stream).await.map_err(|error| error.to_string())?,
+        None => read_first(stream).await?,
     };
     let remote = remote.socket_address();
     serve_http(stream, protocol, remote, tls_extensions, endpoint, serving).await
@@ -415,15 +416,13 @@ async fn serve_http(
             stream.serve(run(connection, shut_down, draining)).await
         }
         Protocol::Http1 if traffic == Traffic::Grpc => {
-            Err("HTTP/1.1 on a port for gRPC".to_owned())
+            Err(io::Error::other("HTTP/1.1 on a port for gRPC"))
         }
         // A nested TLS handshake is invalid, and the HTTP/1.1 parser rejects it.
         Protocol::Http1 | Protocol::Tls => {
             let connection = options.http1.serve_connection(TokioIo::new(stream), service);
             let shut_down = http1::UpgradeableConnection::graceful_shutdown;
-            run(connection.with_upgrades(), shut_down, draining)
-                .await
-                .map_err(|error| error.to_string())
+            run(connection.with_upgrades(), shut_down, draining).await.map_err(io::Error::other)
         }
     }
 }

@@ -130,11 +130,28 @@ pub struct Member {
     pub archivers: archivers::Archivers,
 }
 
+/// Why this member cannot accept a command.
+#[derive(Debug, thiserror::Error)]
+enum CommandError {
+    #[error(
+        "it is damaged ({0}): replace this member, or restore a snapshot; keep its data directory until then"
+    )]
+    Damaged(prost::DecodeError),
+    #[error(
+        "a newer version wrote it, with fields that version {} does not support: start this member with the version of \
+         its leader",
+        metastore_proto::version::METASTORE_VERSION
+    )]
+    UnknownFields,
+    #[error("keyspace {0} was created by a newer version: start that version")]
+    UnknownKeyspace(u32),
+}
+
 /// Rejects a keyspace that this version does not host, rather than reading or writing the wrong one.
-fn check_keyspace(number: u32) -> Result<(), String> {
+fn check_keyspace(number: u32) -> Result<(), CommandError> {
     match number {
         DEFAULT_KEYSPACE => Ok(()),
-        _ => Err(format!("keyspace {number} was created by a newer version: start that version")),
+        _ => Err(CommandError::UnknownKeyspace(number)),
     }
 }
 

@@ -20,7 +20,6 @@ use metastore_keyspace::State;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::internal::command::Request;
 use metastore_proto::internal::{Command, MemberRecord, MembershipCommand, cutover_step};
-use metastore_proto::version::METASTORE_VERSION;
 use metastore_proto::{LogIndex, MemberId, Term};
 use metastore_replication::PendingRequests;
 use metastore_store::engine::{EngineError, SharedEngine, Table};
@@ -28,9 +27,9 @@ use metastore_telemetry::metrics::{self, METRICS};
 use parking_lot::Mutex;
 use prost::Message;
 
-use crate::check_keyspace;
 use crate::cluster::MemberDirectory;
 use crate::cluster::directory::is_cluster_request;
+use crate::{CommandError, check_keyspace};
 
 /// The result of a cluster request: the new member list.
 pub type MemberListResult = Result<Vec<MemberRecord>, EtcdError>;
@@ -67,39 +66,27 @@ enum Payload {
 /// # Errors
 /// Fails on malformed input or unknown fields. prost would skip those, and this member would diverge from newer ones.
 /// Members write a canonical encoding, so unknown fields show up as a shorter re-encoding.
-fn decode_replicated<M: Message + Default>(bytes: Bytes) -> Result<M, String> {
+fn decode_replicated<M: Message + Default>(bytes: Bytes) -> Result<M, CommandError> {
     let length = bytes.len();
-    let message = M::decode(bytes).map_err(|error| {
-        format!(
-            "it is damaged ({error}): replace this member, or restore a snapshot; keep its data \
-            directory until then"
-        )
-    })?;
+    let message = M::decode(bytes).map_err(CommandError::Damaged)?;
     if message.encoded_len() == length {
         return Ok(message);
     }
-    Err(needs_newer_version())
-}
-
-fn needs_newer_version() -> String {
-    format!(
-        "a newer version wrote it, with fields that version {METASTORE_VERSION} does not support: start this member with the version of \
-         its leader"
-    )
+    Err(CommandError::UnknownFields)
 }
 
 /// Decodes a command from the log.
 ///
 /// # Errors
-/// A message if the command is malformed, or needs a newer version.
-pub(crate) fn read_command(bytes: Bytes) -> Result<Command, String> {
+/// Fails if the command is malformed, or needs a newer version.
+pub(crate) fn read_command(bytes: Bytes) -> Result<Command, CommandError> {
     let command: Command = decode_replicated(bytes)?;
     check_keyspace(command.keyspace)?;
     // prost would decode an unknown step as the default one.
     if let Some(Request::CutoverStep(step)) = &command.request
         && !cutover_step::Step::is_valid(step.step)
     {
-        return Err(needs_newer_version());
+        return Err(CommandError::UnknownFields);
     }
     Ok(command)
 }

@@ -75,8 +75,16 @@ pub enum CutoverError {
     Aborted(String),
 }
 
-fn comparison_error(error: &dyn std::fmt::Display) -> String {
-    format!("the histories of both clusters could not be compared: {error}")
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ComparisonError {
+    #[error("the histories of both clusters could not be compared: {0}")]
+    Failed(String),
+    #[error("the histories of both clusters differ at revision {0}: the mirror must be recreated")]
+    Diverged(i64),
+}
+
+fn comparison_error(error: &dyn std::fmt::Display) -> ComparisonError {
+    ComparisonError::Failed(error.to_string())
 }
 
 /// Generates a cutover id. It is also the alarm's member id, so it must not be 0, which means all members.
@@ -148,7 +156,7 @@ impl Mirror {
         if blockers.is_empty()
             && let Err(error) = self.compare().await
         {
-            blockers.push(error);
+            blockers.push(error.to_string());
         }
         blockers
     }
@@ -202,7 +210,7 @@ impl Mirror {
     }
 
     /// Compares the full history of both clusters, up to the latest local revision.
-    async fn compare(&self) -> Result<(), String> {
+    async fn compare(&self) -> Result<(), ComparisonError> {
         let endpoint = self.source.spare_endpoint().await;
         if self.source.endpoint_count() > 1 {
             let announced = self.announce_busy(&endpoint).await;
@@ -230,7 +238,11 @@ impl Mirror {
 
     /// Compares the history up to a revision that both clusters have (0: the latest local one). This keeps `endpoint`
     /// busy for a long time.
-    pub(crate) async fn compare_at(&self, revision: i64, endpoint: &str) -> Result<(), String> {
+    pub(crate) async fn compare_at(
+        &self,
+        revision: i64,
+        endpoint: &str,
+    ) -> Result<(), ComparisonError> {
         let endpoint = Some(endpoint);
         let ours = self.keyspace.hash_kv(revision).await;
         let ours = ours.map_err(|error| comparison_error(&error))?;
@@ -250,10 +262,7 @@ impl Mirror {
             *self.compared.lock() = Some((ours.hash_revision, Instant::now()));
             Ok(())
         } else {
-            Err(format!(
-                "the histories of both clusters differ at revision {}: the mirror must be recreated",
-                ours.hash_revision
-            ))
+            Err(ComparisonError::Diverged(ours.hash_revision))
         }
     }
 

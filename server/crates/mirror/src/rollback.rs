@@ -168,7 +168,7 @@ impl<'a> Replay<'a> {
         self.copy_compaction(true).await?;
         let endpoint = self.mirror.source.spare_endpoint().await;
         let compared = self.mirror.compare_at(self.revision, &endpoint).await;
-        compared.map_err(rejected)?;
+        compared.map_err(|error| rejected(error.to_string()))?;
         self.replay_until_close().await
     }
 

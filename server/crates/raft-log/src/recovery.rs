@@ -24,6 +24,17 @@ use crate::segment::{
 use crate::synced_end::SYNCED_END_NAME;
 use crate::types::{LogPosition, LogState, may_follow, next_index};
 
+/// Why an intact record does not fit the log.
+#[derive(Debug, thiserror::Error)]
+enum ReplayError {
+    #[error("a valid record has no position")]
+    NoPosition,
+    #[error("found entry {0} where {1:?} is expected")]
+    UnexpectedEntry(u64, Option<u64>),
+    #[error("a truncation to {0:?} does not fit a log that continues at {1:?}")]
+    BadTruncation(Option<LogPosition>, Option<u64>),
+}
+
 /// Segments are read in chunks of this size.
 const RECOVERY_CHUNK_BYTES: usize = 1024 * 1024;
 
@@ -207,8 +218,9 @@ impl Replay {
             }
             self.group = header.group;
             self.group_start = u64::from(header.group_start);
-            self.replay(segment.sequence, header.kind, payload)
-                .map_err(|reason| LogError::corrupt(&segment.path, self.offset, reason))?;
+            self.replay(segment.sequence, header.kind, payload).map_err(|error| {
+                LogError::corrupt(&segment.path, self.offset, error.to_string())
+            })?;
             self.offset += header.record_bytes();
         }
         match successor {
@@ -287,8 +299,13 @@ impl Replay {
         Ok(())
     }
 
-    fn replay(&mut self, segment: u64, kind: RecordKind, payload: &[u8]) -> Result<(), String> {
-        let position = || decode_position(payload).ok_or("a valid record has no position");
+    fn replay(
+        &mut self,
+        segment: u64,
+        kind: RecordKind,
+        payload: &[u8],
+    ) -> Result<(), ReplayError> {
+        let position = || decode_position(payload).ok_or(ReplayError::NoPosition);
         match kind {
             RecordKind::Entry => self.replay_entry(segment, position()?),
             RecordKind::Vote => {
@@ -308,16 +325,13 @@ impl Replay {
         }
     }
 
-    fn replay_entry(&mut self, segment: u64, position: LogPosition) -> Result<(), String> {
+    fn replay_entry(&mut self, segment: u64, position: LogPosition) -> Result<(), ReplayError> {
         let follows = match self.next {
             Some(next) => position.index == next,
             None => may_follow(None, position.index),
         };
         if !follows {
-            return Err(format!(
-                "found entry {} where {:?} is expected",
-                position.index, self.next
-            ));
+            return Err(ReplayError::UnexpectedEntry(position.index, self.next));
         }
         if self.spacing.needs_point(self.offset) {
             self.index.push(Point { index: position.index, segment, offset: self.offset });
@@ -327,13 +341,10 @@ impl Replay {
         Ok(())
     }
 
-    fn replay_truncate(&mut self, last_kept: Option<LogPosition>) -> Result<(), String> {
+    fn replay_truncate(&mut self, last_kept: Option<LogPosition>) -> Result<(), ReplayError> {
         let next = next_index(last_kept);
         if next > self.next || next.unwrap_or(0) < self.state.first_live() {
-            return Err(format!(
-                "a truncation to {last_kept:?} does not fit a log that continues at {:?}",
-                self.next
-            ));
+            return Err(ReplayError::BadTruncation(last_kept, self.next));
         }
         self.index.truncate(next.unwrap_or(0));
         self.spacing.force();

@@ -23,6 +23,7 @@ use super::dialer::{Connection, DialError};
 use super::frame::{FrameWriter, next_with_keepalive};
 use super::peers::Link;
 use crate::apply::RaftNode;
+use crate::error::MessageError::{self, NoVote};
 use crate::invariants::Invariants;
 use crate::leadership::Contact;
 use crate::raft_types::{
@@ -339,7 +340,9 @@ fn request_to_message(
     }
 }
 
-fn request_from_message(message: peer::AppendRequest) -> std::result::Result<Request, String> {
+fn request_from_message(
+    message: peer::AppendRequest,
+) -> std::result::Result<Request, MessageError> {
     let entries = message
         .entries
         .into_iter()
@@ -347,12 +350,12 @@ fn request_from_message(message: peer::AppendRequest) -> std::result::Result<Req
             Ok(Entry {
                 log_id: log_id(entry.term, entry.index),
                 payload: Payload::decode(entry.payload)
-                    .map_err(|error| format!("entry {}: {error}", entry.index))?,
+                    .map_err(|error| MessageError::Entry(entry.index, error))?,
             })
         })
-        .collect::<std::result::Result<_, String>>()?;
+        .collect::<std::result::Result<_, MessageError>>()?;
     Ok(Request {
-        vote: vote_from_message(message.vote.ok_or("the append has no vote")?),
+        vote: vote_from_message(message.vote.ok_or(NoVote("append"))?),
         prev_log_id: message.previous.map(log_id_from_message),
         leader_commit: message.committed.map(log_id_from_message),
         entries,
@@ -408,7 +411,7 @@ pub(crate) async fn serve_appends(
         let request = match request_from_message(message) {
             Ok(request) => request,
             Err(reason) => {
-                tracing::error!(reason, "received a malformed append from the leader");
+                tracing::error!(%reason, "received a malformed append from the leader");
                 return;
             }
         };

@@ -71,7 +71,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> FrameStream<T> {
     pub(crate) async fn serve(
         self,
         connection: impl Future<Output = hyper::Result<()>>,
-    ) -> Result<(), String> {
+    ) -> io::Result<()> {
         let result = {
             let mut connection = pin!(connection);
             poll_fn(|context| self.poll_turn(connection.as_mut(), context)).await
@@ -88,21 +88,21 @@ impl<T: AsyncRead + AsyncWrite + Unpin> FrameStream<T> {
         &self,
         connection: Pin<&mut impl Future<Output = hyper::Result<()>>>,
         context: &mut Context<'_>,
-    ) -> Poll<Result<(), String>> {
+    ) -> Poll<io::Result<()>> {
         self.0.lock().turn_bytes_left = TURN_BYTES;
         if let Poll::Ready(result) = connection.poll(context) {
             // hyper has shut the stream down itself, or the stream is broken.
-            return Poll::Ready(result.map_err(|error| error.to_string()));
+            return Poll::Ready(result.map_err(io::Error::other));
         }
         let mut shared = self.0.lock();
         if shared.go_away_after_pings() {
-            return Poll::Ready(Err(TOO_MANY_PINGS.to_owned()));
+            return Poll::Ready(Err(io::Error::other(TOO_MANY_PINGS)));
         }
         let sent = shared.poll_send(context);
         shared.incoming.release_buffer();
         shared.outgoing.release_buffer();
         match sent {
-            Poll::Ready(Err(error)) => Poll::Ready(Err(error.to_string())),
+            Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
             // The rest is sent when the socket wakes the connection.
             Poll::Ready(Ok(())) | Poll::Pending => Poll::Pending,
         }
@@ -335,7 +335,7 @@ mod tests {
 
         let mut received = Vec::new();
         let (result, _) = tokio::join!(serving, client.read_to_end(&mut received));
-        assert_eq!(result, Ok(()));
+        result.unwrap();
         let expected: Vec<u8> = (0..RESPONSES).flat_map(response).collect();
         assert!(received == expected);
     }
@@ -392,6 +392,6 @@ mod tests {
         let payload = b"\0\0\0\x03\0\0\0\x0btoo_many_pings";
         assert_eq!(received, frames::encode(frames::GO_AWAY, 0, 0, payload));
         let result = serving.await.unwrap();
-        assert_eq!(result, Err(TOO_MANY_PINGS.to_owned()));
+        assert_eq!(result.unwrap_err().to_string(), TOO_MANY_PINGS);
     }
 }

@@ -553,6 +553,6 @@ async fn a_compaction_finished_in_a_snapshot_is_not_hashed() {
 fn an_unknown_cutover_step_is_rejected() {
     let step = metastore_proto::internal::CutoverStep { step: 100, ..Default::default() };
     let command = Command { request: Some(Request::CutoverStep(step)), ..Command::default() };
-    let error = read_command(command.encode_to_vec().into()).unwrap_err();
+    let error = read_command(command.encode_to_vec().into()).unwrap_err().to_string();
     assert!(error.contains("a newer version wrote it"), "{error}");
 }
