@@ -238,7 +238,7 @@ async fn promote_lessor_and_bootstrap(
 /// Publishes this member's name and client URLs once it appears in the directory.
 pub async fn publish(member: Arc<Member>) {
     let desired = MemberPublish {
-        id: member.replication.member_id,
+        id: member.replication.member_id.0,
         name: member.options.name.clone(),
         client_urls: member.options.client_urls.clone(),
     };

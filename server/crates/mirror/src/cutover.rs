@@ -75,8 +75,16 @@ pub enum CutoverError {
     Aborted(String),
 }
 
-fn comparison_error(error: &dyn std::fmt::Display) -> String {
-    format!("the histories of both clusters could not be compared: {error}")
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ComparisonError {
+    #[error("the histories of both clusters could not be compared: {0}")]
+    Failed(String),
+    #[error("the histories of both clusters differ at revision {0}: the mirror must be recreated")]
+    Diverged(i64),
+}
+
+fn comparison_error(error: &dyn std::fmt::Display) -> ComparisonError {
+    ComparisonError::Failed(error.to_string())
 }
 
 /// Generates a cutover id. It is also the alarm's member id, so it must not be 0, which means all members.
@@ -148,7 +156,7 @@ impl Mirror {
         if blockers.is_empty()
             && let Err(error) = self.compare_hashes().await
         {
-            blockers.push(error);
+            blockers.push(error.to_string());
         }
         blockers
     }
@@ -202,7 +210,7 @@ impl Mirror {
     }
 
     /// Compares the full history of both clusters, up to the latest local revision.
-    async fn compare_hashes(&self) -> Result<(), String> {
+    async fn compare_hashes(&self) -> Result<(), ComparisonError> {
         let endpoint = self.source.spare_endpoint().await;
         if self.source.endpoint_count() > 1 {
             let announced = self.announce_busy(&endpoint).await;
@@ -234,7 +242,7 @@ impl Mirror {
         &self,
         revision: i64,
         endpoint: &str,
-    ) -> Result<(), String> {
+    ) -> Result<(), ComparisonError> {
         let endpoint = Some(endpoint);
         let local = self.keyspace.hash_kv(revision).await;
         let local = local.map_err(|error| comparison_error(&error))?;
@@ -254,10 +262,7 @@ impl Mirror {
             *self.last_comparison.lock() = Some((local.hash_revision, Instant::now()));
             Ok(())
         } else {
-            Err(format!(
-                "the histories of both clusters differ at revision {}: the mirror must be recreated",
-                local.hash_revision
-            ))
+            Err(ComparisonError::Diverged(local.hash_revision))
         }
     }
 
