@@ -30,7 +30,7 @@ const TERMINATION_LOG: &str = "/dev/termination-log";
 const MANIFEST_SUFFIX: &str = ".manifest.json";
 /// Kubernetes truncates termination messages to 4096 bytes.
 const MAX_MESSAGE_BYTES: usize = 4000;
-/// Idle timeout of the snapshot stream. A member streams as it reads, so a long gap means that it is stuck.
+/// Idle timeout of the snapshot stream. A healthy member sends data continuously.
 pub const SNAPSHOT_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a new Pod keeps trying to reach its member, and the delay between attempts.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(45);
@@ -78,7 +78,7 @@ struct AgentSettings {
 }
 
 impl AgentSettings {
-    /// Reads the store's encryption key, if it has one.
+    /// Reads the backup store's encryption key, if it has one.
     fn key(&self) -> anyhow::Result<Option<String>> {
         let Some(file) = &self.key_file else {
             return Ok(None);
@@ -109,7 +109,7 @@ pub struct HashKv {
 ///
 /// # Errors
 ///
-/// Fails on invalid settings, or if the member, the store or a tool fails. Exit non-zero to fail the container.
+/// Fails on invalid settings, or if the member, the backup store or a subprocess fails. Exit non-zero.
 pub async fn run(command: AgentCommand) -> anyhow::Result<()> {
     let outcome = run_command(command).await;
     let message = match &outcome {
@@ -148,17 +148,17 @@ async fn run_command(command: AgentCommand) -> anyhow::Result<String> {
 fn open_store(store: &BackupStore) -> anyhow::Result<Arc<dyn ObjectStore>> {
     let dir =
         std::env::var("METASTORE_BACKUP_DIRECTORY").unwrap_or_else(|_| BACKUP_VOLUME_DIR.into());
-    let at = |service, bucket, prefix| Location { service, bucket, prefix, ..Location::default() };
+    let base = |service, bucket, prefix| Location { service, bucket, prefix, ..Location::default() };
     let location = if let Some(s3) = &store.s3 {
-        let location = at(Service::S3, &s3.bucket, &s3.prefix);
+        let location = base(Service::S3, &s3.bucket, &s3.prefix);
         Location { region: &s3.region, endpoint: &s3.endpoint, ..location }
     } else if let Some(gcs) = &store.gcs {
-        at(Service::Gcs, &gcs.bucket, &gcs.prefix)
+        base(Service::Gcs, &gcs.bucket, &gcs.prefix)
     } else if let Some(azure) = &store.azure {
-        let location = at(Service::Azure, &azure.container, &azure.prefix);
+        let location = base(Service::Azure, &azure.container, &azure.prefix);
         Location { account: &azure.account, endpoint: &azure.endpoint, ..location }
     } else if let Some(pvc) = &store.pvc {
-        at(Service::Directory, &dir, &pvc.prefix)
+        base(Service::Directory, &dir, &pvc.prefix)
     } else {
         bail!("the store must be one of s3, gcs, azure or pvc");
     };
@@ -180,9 +180,9 @@ async fn backup(settings: &AgentSettings) -> anyhow::Result<BackupReport> {
             .await
             .and_then(|output| Ok(serde_json::from_str(&output)?))
             .context("failed to read the snapshot")?;
-    // The revision may be compacted by now. A backup that has only a checksum is better than none.
+    // HashKV fails if the revision has been compacted. Keep the backup anyway: it still has a SHA-256 checksum.
     let hash = client.hash_kv(status.revision).await;
-    let hash = hash.inspect_err(|error| tracing::warn!(%error, "the backup has no key hash")).ok();
+    let hash = hash.inspect_err(|error| tracing::warn!(%error, "the backup has no KV hash")).ok();
     let file = std::fs::File::open(file)?;
     let upload = artifact::upload(store.clone(), settings.artifact.clone(), settings.key()?, file);
     let (size_bytes, sha256) = upload.await.context("failed to upload the artifact")?;
@@ -253,12 +253,12 @@ pub async fn download_snapshot(
     let mut stream = with_idle_timeout(idle_timeout, client.snapshot()).await??;
     let mut file = tokio::fs::File::create(path).await?;
     let mut is_empty = true;
-    while let Some(part) = with_idle_timeout(idle_timeout, stream.message())
+    while let Some(chunk) = with_idle_timeout(idle_timeout, stream.message())
         .await?
         .context("the snapshot stream was interrupted")?
     {
-        is_empty &= part.blob.is_empty();
-        file.write_all(&part.blob).await?;
+        is_empty &= chunk.blob.is_empty();
+        file.write_all(&chunk.blob).await?;
     }
     file.sync_all().await?;
     if is_empty {
@@ -267,7 +267,6 @@ pub async fn download_snapshot(
     Ok(())
 }
 
-/// Treats a stalled member as lost, so that the Job is retried.
 async fn with_idle_timeout<T>(
     idle_timeout: Duration,
     response: impl Future<Output = T>,
@@ -401,12 +400,12 @@ async fn restore(settings: &AgentSettings) -> anyhow::Result<String> {
         source.artifact = artifact;
     }
     let report = download(&source, &file).await?;
-    // This backup was selected automatically, and the store does not record whether it passed verification.
+    // This backup was selected automatically, and its manifest does not say whether it passed verification.
     if settings.latest_or_empty {
         let verified = restore_and_compare(settings, &file, &report).await;
         verified.with_context(|| format!("the latest backup, {}, is unusable", source.artifact))?;
     }
-    let cluster = format!("{}={}", settings.name, settings.peer_url);
+    let initial_cluster = format!("{}={}", settings.name, settings.peer_url);
     let bump = settings.bump_revision.max(settings.min_revision - report.revision);
     let bump_text = bump.to_string();
     let (file_text, partial_text, token) =
@@ -420,7 +419,7 @@ async fn restore(settings: &AgentSettings) -> anyhow::Result<String> {
         "--name",
         &settings.name,
         "--initial-cluster",
-        &cluster,
+        &initial_cluster,
         "--initial-cluster-token",
         &token,
         "--initial-advertise-peer-urls",
@@ -449,11 +448,11 @@ async fn restore(settings: &AgentSettings) -> anyhow::Result<String> {
     Ok(format!("restored revision {} of {}", report.revision, report.artifact))
 }
 
-/// Chooses the backup for `latestOrEmpty`. A cluster's own backups continue the data that it once restored from
-/// `source`, so they come first. `None` means that the cluster may start empty.
+/// Chooses the backup for `latestOrEmpty`. Backups in `own_directory` take precedence, because they include the writes
+/// made since the cluster was restored from `source`. `None` means that the cluster may start empty.
 ///
 /// # Errors
-/// Fails if the store is unreadable, or if it has a history archive but no backup. Do not start an empty cluster.
+/// Fails if the backup store is unreadable, or has a history archive but no backup. Do not start an empty cluster.
 pub async fn bootstrap_artifact(
     store: &dyn ObjectStore,
     own_directory: &str,
@@ -464,7 +463,7 @@ pub async fn bootstrap_artifact(
             return Ok(Some(artifact));
         }
         let archive = StorePath::from(format!("{directory}/{}", names::HISTORY));
-        // Only timelines, which are directories, hold data. The archiver writes other files before the cluster exists.
+        // Only subdirectories (timelines) hold data. Top-level files may exist before the cluster has bootstrapped.
         if !store.list_with_delimiter(Some(&archive)).await?.common_prefixes.is_empty() {
             bail!(
                 "{directory} has a history archive but no backup: restore it with \
@@ -478,7 +477,7 @@ pub async fn bootstrap_artifact(
 /// Finds the newest complete backup under `<namespace>/<cluster>`, which has one directory per cluster ID.
 ///
 /// # Errors
-/// Fails if the store or a manifest is unreadable. Callers must not treat this as an empty store.
+/// Fails if the backup store or a manifest is unreadable. Callers must not treat this as an empty store.
 async fn latest_artifact(
     store: &dyn ObjectStore,
     directory: &str,

@@ -51,7 +51,7 @@ pub(crate) struct Applier<'a> {
 impl Applier<'_> {
     /// Executes the action. Returns `false` if it is still in progress; call again in a later reconciliation.
     pub(crate) async fn apply(&self, action: &Action) -> anyhow::Result<bool> {
-        let done = match action {
+        let result = match action {
             Action::Wait(_) => Ok(()),
             Action::CreateIdentity { seed } => self.create_identity(seed, None).await,
             Action::AdoptIdentity { cluster_id } => {
@@ -94,10 +94,10 @@ impl Applier<'_> {
             Action::SetFinalizer { present } => self.set_finalizer(*present).await,
             Action::DeleteData => self.delete_data().await,
         };
-        done.map(|()| true)
+        result.map(|()| true)
     }
 
-    /// Starts or polls a [long-running call](crate::long_calls). `name` is unique per cluster. `None` while in flight.
+    /// Starts or polls the cluster's [long-running call](crate::long_calls) `name`. Returns `None` while in flight.
     async fn long_call(
         &self,
         name: &str,
@@ -171,12 +171,12 @@ impl Applier<'_> {
             data: Some(identity::data(&identity)),
             ..ConfigMap::default()
         };
-        // Create rather than apply: if it already exists, another operator has bootstrapped the cluster.
+        // Create rather than apply: if the ConfigMap exists, another operator has bootstrapped the cluster.
         self.api::<ConfigMap>().create(&PostParams::default(), &map).await?;
         Ok(())
     }
 
-    /// Updates the identity with optimistic concurrency control.
+    /// Updates the identity ConfigMap with optimistic concurrency control.
     async fn update_identity(&self, change: &IdentityChange) -> anyhow::Result<()> {
         let observed = &self.observed.observation;
         self.write_identity(|identity| change_identity(identity, change, observed, self.now))
@@ -213,7 +213,7 @@ impl Applier<'_> {
     async fn apply_shared_objects(&self) -> anyhow::Result<()> {
         let client = &self.context.client;
         // One failing object must not block the others.
-        let mut failure = self.sign_certificates().await.err();
+        let mut first_error = self.sign_certificates().await.err();
         let observed = &self.observed.observation;
         for (name, user, password) in
             missing_passwords(self.cluster, observed, &self.observed.passwords)
@@ -239,20 +239,20 @@ impl Applier<'_> {
             }
             let error = match apply(client, &object).await {
                 Ok(written) if is_up_to_date(&serde_json::to_value(&written)?, &object) => continue,
-                // Report it, or we would silently rewrite the object in every reconciliation.
+                // Report the mismatch, or we would silently rewrite the object in every reconciliation.
                 Ok(_) => anyhow!("a mutating webhook is changing what the operator writes"),
                 Err(error) => error.into(),
             };
-            failure.get_or_insert(error.context(display_name));
+            first_error.get_or_insert(error.context(display_name));
         }
         for object in obsolete_objects(self.context, self.cluster, observed) {
             if observed.stale_objects.contains(&obsolete_display_name(&object))
                 && let Err(error) = delete(client, &object).await
             {
-                failure.get_or_insert(anyhow::Error::from(error).context(display_name(&object)));
+                first_error.get_or_insert(anyhow::Error::from(error).context(display_name(&object)));
             }
         }
-        failure.map_or(Ok(()), Err)
+        first_error.map_or(Ok(()), Err)
     }
 
     /// Stores a user's password unless the Secret already has one. Generates a password if none is given.
@@ -266,14 +266,14 @@ impl Applier<'_> {
         let secrets = self.api::<Secret>();
         if let Some(existing) = secrets.get_opt(name).await? {
             if secret_text(&existing, "password").is_none() {
-                let mut change = secret_patch("password", &password);
-                change.metadata.resource_version = existing.metadata.resource_version;
-                merge(&secrets, name, &change).await?;
+                let mut patch = secret_patch("password", &password);
+                patch.metadata.resource_version = existing.metadata.resource_version;
+                merge(&secrets, name, &patch).await?;
             }
             return Ok(());
         }
-        let texts = [("username", user.to_owned()), ("password", password)];
-        let secret = certificates::secret_object(self.cluster.retained_metadata(name), &texts);
+        let entries = [("username", user.to_owned()), ("password", password)];
+        let secret = certificates::secret_object(self.cluster.retained_metadata(name), &entries);
         // Create rather than apply, so that we don't overwrite a Secret created concurrently.
         secrets.create(&PostParams::default(), &secret).await?;
         Ok(())
@@ -351,9 +351,9 @@ impl Applier<'_> {
 
     /// Records root's current password, so that we can detect a change in its Secret.
     async fn record_root_password(&self, password: &str) -> anyhow::Result<()> {
-        let change = secret_patch(names::ROOT_PASSWORD_KEY, password);
+        let patch = secret_patch(names::ROOT_PASSWORD_KEY, password);
         let name = names::operator_secret(self.cluster.name);
-        merge(&self.api::<Secret>(), &name, &change).await?;
+        merge(&self.api::<Secret>(), &name, &patch).await?;
         Ok(())
     }
 

@@ -101,7 +101,7 @@ async fn reconcile_task(
     Ok(reconcile_task_once(&task, &context).await?)
 }
 
-/// Reports why a task is pending, finishes a recreated task, and deletes an expired one.
+/// Updates the status of a task that is pending or was recreated after it ran. Deletes a finished task after its TTL.
 ///
 /// # Errors
 /// Fails if a Kubernetes API request fails. The controller retries.
@@ -168,9 +168,9 @@ pub async fn reconcile_backup_once(
     let clusters: Api<MetaStoreCluster> = Api::namespaced(context.client.clone(), &namespace);
     let outcome = backup.annotations().get(names::OUTCOME_ANNOTATION);
     let recreated = || recreated_backup_status(outcome?, &namespace);
-    // A new object carries the default status from the CRD.
-    let written = backup.status.clone().filter(|status| status.observed_generation != Some(-1));
-    let status = written.or_else(recreated).unwrap_or_default();
+    // Ignore the CRD's default status, which has an `observedGeneration` of -1.
+    let persisted = backup.status.clone().filter(|status| status.observed_generation != Some(-1));
+    let status = persisted.or_else(recreated).unwrap_or_default();
     let is_expired = backup.annotations().get(names::EXPIRED_ANNOTATION);
     let is_expired = is_expired.is_some_and(|value| value == "true");
     let awaited = awaited_job(&status, is_expired);
@@ -187,7 +187,7 @@ pub async fn reconcile_backup_once(
         None => JobState::Missing,
     };
     let spec = match (&cluster, &job) {
-        // Use the effective spec: the latest one may be unable to run members or Jobs.
+        // Use the effective spec, since the latest one may have been rejected or rolled back.
         (Some(object), JobState::Missing) => {
             Some(observe_cluster(context, object, Timestamp::now()).await?.0.spec)
         }
@@ -196,7 +196,7 @@ pub async fn reconcile_backup_once(
     let observed = BackupObservation {
         generation: backup.metadata.generation.unwrap_or(0),
         is_expired,
-        source: source(&backup.spec.cluster_ref.name, cluster.as_ref().zip(spec.as_ref())),
+        source: select_source(&backup.spec.cluster_ref.name, cluster.as_ref().zip(spec.as_ref())),
         job,
         status,
         name,
@@ -277,7 +277,7 @@ fn job_name(backup: &str, purpose: JobPurpose) -> String {
 }
 
 /// Picks the member to back up.
-fn source(
+fn select_source(
     name: &str,
     cluster: Option<(&MetaStoreCluster, &ClusterSpec)>,
 ) -> Result<BackupSource, (&'static str, String)> {

@@ -26,13 +26,12 @@ use x509_parser::time::ASN1Time;
 use crate::kubernetes::{is_ours, patch_with_deletions, secret_text};
 use crate::member_client::TlsFiles;
 
-/// Validity of the CA: longer than any cluster runs without an upgrade.
 const CA_VALIDITY_DAYS: i64 = 3650;
-/// Rotate the CA this long before it expires, which exceeds the lifetime of any certificate that it signs.
+/// Rotate the CA this long before it expires, so that its leaf certificates expire first.
 const CA_RENEW_BEFORE: Duration = Duration::from_secs(365 * 86400);
 /// Delay between the steps of a CA rotation, if the spec has no valid value.
 const ROTATION_DELAY: Duration = Duration::from_secs(86400);
-/// Delay between the steps if only members are affected. Kubelets sync a changed Secret within two minutes.
+/// Delay between CA rotation steps if only members are affected. Kubelets sync a changed Secret within two minutes.
 const PEER_ROTATION_DELAY: Duration = Duration::from_secs(600);
 /// Annotation that cert-manager sets on its Secrets.
 const CERT_MANAGER_ANNOTATION: &str = "cert-manager.io/certificate-name";
@@ -49,16 +48,15 @@ pub struct Leaf {
     pub secret: String,
     /// Subject alternative names. Empty for client certificates.
     pub dns_names: Vec<String>,
-    /// Whether it is also valid for server authentication.
+    /// Whether the certificate is also valid for server authentication.
     pub is_server: bool,
-    /// The Secret of the built-in CA that signs it. `None` if cert-manager or the user provides the certificate.
+    /// The Secret of the built-in CA that signs the certificate. `None` if cert-manager or the user provides it.
     pub ca: Option<String>,
 }
 
 impl Leaf {
     /// Whether the certificate must be issued: it is missing, is not valid from `now` to `renewal_horizon`, lacks a
-    /// name, or was signed by another CA. If the CA is lost, its certificates stay in use until they are due for
-    /// renewal.
+    /// required SAN, or was signed by another CA. Losing the CA's Secret does not by itself make a certificate due.
     pub fn is_due(
         &self,
         secret: Option<&Secret>,
@@ -71,9 +69,9 @@ impl Leaf {
         else {
             return true;
         };
-        let has_name = |name: &String| issued.names.contains(&normalize_name(name));
+        let has_san = |name: &String| issued.names.contains(&normalize_name(name));
         let is_valid = issued.not_before <= now && issued.not_after >= renewal_horizon;
-        let needs_renewal = !is_valid || !self.dns_names.iter().all(has_name);
+        let needs_renewal = !is_valid || !self.dns_names.iter().all(has_san);
         match ca {
             Some(ca) => !ca.has_signed(secret) || (needs_renewal && ca.may_sign()),
             None => needs_renewal || secret.annotations().contains_key(CERT_MANAGER_ANNOTATION),
@@ -106,8 +104,8 @@ fn leaves(cluster: &Cluster<'_>) -> Vec<Leaf> {
             secret: secrets.peer,
             dns_names: peer_names(cluster),
             is_server: true,
-            // Peers get their own CA: a cert-manager issuer could sign a member's name for any namespace, and peer
-            // traffic must keep working whatever happens to the issuer.
+            // Peers get their own CA: a cert-manager issuer could let other namespaces obtain a certificate for a
+            // member's host name, and peer traffic must not depend on the issuer's availability.
             ca: issuer
                 .is_none_or(|issuer| issuer.secrets.is_none())
                 .then(|| names::peer_ca_secret(cluster.name)),
@@ -125,7 +123,7 @@ pub(crate) async fn observe(
     let mut observed =
         CertificatesObservation { is_ready: true, ..CertificatesObservation::default() };
     let api: Api<Secret> = Api::namespaced(client.clone(), cluster.namespace);
-    let renewal_horizon = now.checked_add(signed(renew_before(cluster)));
+    let renewal_horizon = now.checked_add(to_signed(renew_before(cluster)));
     let renewal_horizon = renewal_horizon.unwrap_or(Timestamp::MAX);
     let leaves = leaves(cluster);
     let mut cas = BTreeMap::new();
@@ -183,15 +181,14 @@ fn ca_secret_names(leaves: &[Leaf]) -> BTreeSet<&String> {
     names.collect()
 }
 
-/// Whether someone else owns the Secret. We adopt cert-manager's Secrets once the spec drops its issuer.
+/// Whether the Secret has another owner. cert-manager's Secrets are adopted when the spec switches to the built-in CA.
 fn is_foreign(secret: &Secret, cluster: &Cluster<'_>) -> bool {
     secret.data.as_ref().is_some_and(|data| !data.is_empty())
         && !is_ours(secret, cluster.name)
         && !secret.annotations().contains_key(CERT_MANAGER_ANNOTATION)
 }
 
-/// How long certificates are valid.
-fn duration(cluster: &Cluster<'_>) -> Duration {
+fn leaf_lifetime(cluster: &Cluster<'_>) -> Duration {
     let tls = &cluster.spec.tls;
     tls.duration.or(Duration::from_secs(90 * 86400))
 }
@@ -201,10 +198,10 @@ fn duration(cluster: &Cluster<'_>) -> Duration {
 pub fn renew_before(cluster: &Cluster<'_>) -> Duration {
     let tls = &cluster.spec.tls;
     let desired = tls.renew_before.or(Duration::from_secs(30 * 86400));
-    desired.min(duration(cluster) / 3 * 2)
+    desired.min(leaf_lifetime(cluster) / 3 * 2)
 }
 
-fn signed(duration: Duration) -> jiff::SignedDuration {
+fn to_signed(duration: Duration) -> jiff::SignedDuration {
     jiff::SignedDuration::try_from(duration).unwrap_or(jiff::SignedDuration::MAX)
 }
 
@@ -212,7 +209,7 @@ fn signed(duration: Duration) -> jiff::SignedDuration {
 struct IssuedCertificate {
     not_before: Timestamp,
     not_after: Timestamp,
-    /// Host names and IP addresses for which it is valid.
+    /// Subject alternative names (SANs): host names and IP addresses.
     names: Vec<String>,
 }
 
@@ -228,11 +225,11 @@ impl IssuedCertificate {
         let names = parsed.subject_alternative_name().ok()?;
         let names = names.iter().flat_map(|names| &names.value.general_names);
         let (not_before, not_after) = validity(&parsed)?;
-        Some(Self { not_before, not_after, names: names.filter_map(name_of).collect() })
+        Some(Self { not_before, not_after, names: names.filter_map(san_text).collect() })
     }
 }
 
-fn name_of(name: &GeneralName<'_>) -> Option<String> {
+fn san_text(name: &GeneralName<'_>) -> Option<String> {
     match name {
         GeneralName::DNSName(name) => Some((*name).to_owned()),
         GeneralName::IPAddress(bytes) => <[u8; 4]>::try_from(*bytes)
@@ -261,14 +258,14 @@ pub(crate) async fn write(
         let signed = leaves.iter().filter(|leaf| leaf.ca.as_ref() == Some(name));
         let signed: Vec<_> = signed.collect();
         if stale.contains(name) || signed.iter().any(|leaf| stale.contains(&leaf.secret)) {
-            write_signed(client, cluster, name, &signed, stale, now).await?;
+            reconcile_ca(client, cluster, name, &signed, stale, now).await?;
         }
     }
     Ok(())
 }
 
 /// Creates or rotates one CA as needed, and reissues the stale certificates that it signs.
-async fn write_signed(
+async fn reconcile_ca(
     client: &Client,
     cluster: &Cluster<'_>,
     ca_name: &str,
@@ -293,7 +290,7 @@ async fn write_signed(
         return Ok(());
     }
     let issuer = ca.issuer()?;
-    let duration = duration(cluster);
+    let duration = leaf_lifetime(cluster);
     for leaf in leaves {
         if !stale.contains(&leaf.secret) {
             continue;
@@ -354,8 +351,8 @@ async fn load_or_create_ca(
             let entries = match trust_bundle {
                 None => vec![("ca.crt", certificate), ("ca.key", key)],
                 // As in any rotation, members must trust the new CA before it signs.
-                Some(before) => {
-                    vec![("ca.crt", before), ("next.crt", certificate), ("next.key", key)]
+                Some(bundle) => {
+                    vec![("ca.crt", bundle), ("next.crt", certificate), ("next.key", key)]
                 }
             };
             let mut metadata = cluster.retained_metadata(name);
@@ -439,7 +436,7 @@ impl CertificateAuthority {
         })
     }
 
-    /// Builds the Secret's patch, conditional on the version that was read: concurrent steps would lose a CA.
+    /// Builds a patch conditional on `read_version`, so that concurrent rotation steps cannot overwrite a CA key.
     pub fn patch(
         &self,
         read_version: Option<&str>,
@@ -472,7 +469,7 @@ impl CertificateAuthority {
             Some(spec) if self.may_sign() => spec.rotation_pause.or(ROTATION_DELAY),
             _ => PEER_ROTATION_DELAY,
         };
-        let pause = signed(pause);
+        let pause = to_signed(pause);
         let is_delay_over = self.step_at.is_none_or(|step_at| now.duration_since(step_at) >= pause);
         match (&self.next, &self.previous) {
             (Some(_), _) => is_delay_over.then_some(RotationStep::Switch),
@@ -480,7 +477,7 @@ impl CertificateAuthority {
             (None, None) => {
                 let needs_renewal =
                     ca_validity(&self.current.0).is_some_and(|(not_before, not_after)| {
-                        not_before > now || not_after.duration_since(now) < signed(CA_RENEW_BEFORE)
+                        not_before > now || not_after.duration_since(now) < to_signed(CA_RENEW_BEFORE)
                     });
                 let is_requested = desired_rotation(cluster) > self.rotation;
                 (needs_renewal || is_requested).then_some(RotationStep::Introduce)
@@ -537,7 +534,7 @@ impl CertificateAuthority {
         all.into_iter().flatten().map(String::as_str).collect()
     }
 
-    /// Whether this CA may reissue existing certificates. If not, it only issues missing ones.
+    /// Whether the operator has the current CA's key. If not, it only issues missing certificates, using the next CA.
     pub fn may_sign(&self) -> bool {
         !self.current.1.is_empty()
     }
@@ -567,7 +564,6 @@ impl CertificateAuthority {
     }
 }
 
-/// The key identifiers of a certificate, if present.
 #[derive(Default)]
 struct KeyIds {
     subject_key_id: Option<Vec<u8>>,

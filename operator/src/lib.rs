@@ -51,7 +51,7 @@ pub mod testing {
     pub use crate::manager::{capabilities, check_crds, listen, make_context, missing_field};
     pub use crate::member_client::MemberClient;
     pub use crate::observe::{summarize_backups, tag_of};
-    pub use crate::reconcile::{counters_are_due, pass};
+    pub use crate::reconcile::{counters_are_due, reconcile_once};
     pub use crate::telemetry::Telemetry;
     pub use crate::users::sync_users;
 }

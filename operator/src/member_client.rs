@@ -28,7 +28,7 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Code, Request, Status};
 use tower::ServiceExt;
 
-/// Timeout for probes. Short, because a user may have to wait for three in a row.
+/// Timeout for probes. It is short because a reconciliation sends several in sequence.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for membership and auth changes, which need a quorum.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -66,7 +66,7 @@ impl From<Status> for CallError {
                 Self::Unknown(text)
             }
             Code::Unavailable | Code::ResourceExhausted => Self::Retry(text),
-            // This includes an aborted cutover: the user must create a new task to pause writes again.
+            // This includes an aborted cutover. A retry would pause writes again, so it requires a new task.
             _ => Self::Rejected(text),
         }
     }
@@ -91,9 +91,9 @@ pub struct TlsFiles {
 
 impl TlsFiles {
     fn connector(&self) -> anyhow::Result<TlsConnector> {
-        let authorities = TrustStore::from_pem(&self.ca)?;
+        let trust_store = TrustStore::from_pem(&self.ca)?;
         let client_key = certified_key(&self.certificate, &self.key)?;
-        let config = client_config(authorities, client_key)?;
+        let config = client_config(trust_store, client_key)?;
         Ok(TlsConnector::from(Arc::new(config)))
     }
 }
@@ -120,9 +120,9 @@ impl MemberClient {
     /// Returns [`CallError::Rejected`] if the address, host name or certificates are invalid. Fix them before retrying.
     pub fn new(address: &str, host: &str, tls: Option<&TlsFiles>) -> Result<Self, CallError> {
         let invalid = |error: &dyn fmt::Display| CallError::Rejected(format!("{address}: {error}"));
-        // Our connector handles TLS, because tonic's rejects certificates that etcd clients accept.
-        let plain = address.replacen("https://", "http://", 1);
-        let endpoint = Endpoint::from_shared(plain)
+        // Use our own TLS connector, because tonic rejects some certificates that etcd clients accept.
+        let http_url = address.replacen("https://", "http://", 1);
+        let endpoint = Endpoint::from_shared(http_url)
             .map_err(|error| invalid(&error))?
             .connect_timeout(PROBE_TIMEOUT)
             .http2_keep_alive_interval(KEEPALIVE_INTERVAL);
@@ -201,7 +201,7 @@ impl MemberClient {
     pub(crate) async fn storage_of(&self, member: u64) -> Option<StorageState> {
         let request = self.request(pb::StatusRequest { member }, PROBE_TIMEOUT);
         let status = with_timeout(PROBE_TIMEOUT, self.maintenance().status(request)).await.ok()?;
-        // A server that does not know the field returns its own status.
+        // A server that does not support the `member` field returns its own status.
         (status.header?.member_id == member).then(|| storage_state(&status.errors))
     }
 
@@ -249,7 +249,7 @@ impl MemberClient {
     pub(crate) async fn members(&self) -> Result<Vec<ListedMember>, CallError> {
         let request = self.request(pb::MemberListRequest { linearizable: true }, PROBE_TIMEOUT);
         let response = with_timeout(PROBE_TIMEOUT, self.cluster().member_list(request)).await?;
-        Ok(response.members.into_iter().map(listed).collect())
+        Ok(response.members.into_iter().map(to_listed_member).collect())
     }
 
     pub(crate) async fn add_learner(&self, peer_url: &str) -> Result<(), CallError> {
@@ -287,7 +287,6 @@ impl MemberClient {
         Ok(())
     }
 
-    /// Reclaims space on this member.
     pub(crate) async fn defragment(&self) -> Result<(), CallError> {
         let request = self.request(pb::DefragmentRequest::default(), MAINTENANCE_TIMEOUT);
         with_timeout(MAINTENANCE_TIMEOUT, self.maintenance().defragment(request)).await?;
@@ -425,7 +424,7 @@ impl MemberClient {
         Ok(())
     }
 
-    /// Creates a user with the root role. Resets the password if an earlier attempt or a backup left that user.
+    /// Creates a user with the root role. If the user already exists, as after a retry or restore, resets its password.
     async fn ensure_admin_user(&self, name: &str, password: &str) -> Result<(), CallError> {
         let add = pb::AuthUserAddRequest {
             name: name.to_owned(),
@@ -462,7 +461,7 @@ fn already_exists<T>(result: Result<T, CallError>) -> Result<bool, CallError> {
     }
 }
 
-fn listed(member: pb::Member) -> ListedMember {
+fn to_listed_member(member: pb::Member) -> ListedMember {
     ListedMember {
         id: member.id,
         name: member.name,

@@ -1,4 +1,4 @@
-//! Observes a cluster. An unresponsive member is part of the observation; only Kubernetes API errors make it fail.
+//! Observes a cluster. Only Kubernetes API errors are failures; an unresponsive member is simply recorded as such.
 
 mod backups;
 mod calls;
@@ -33,13 +33,13 @@ use crate::member_client::MemberClient;
 use crate::random::{NAME_SUFFIX_LENGTH, random_text};
 use crate::{certificates, identity};
 
-/// Finalizer on clusters whose data is deleted along with them.
+/// Finalizer that lets the operator delete a cluster's data when the cluster is deleted.
 pub(crate) const FINALIZER: &str = "metastore.io/delete-data";
 
 /// The observed state of a cluster, with the clients and credentials needed to act on it.
 pub(crate) struct ClusterView {
     pub(crate) observation: Observation,
-    /// Clients for the members that have an IP address, by name. Logged in if authentication is enabled.
+    /// A client for each member that has an IP address, by member name. They carry a token if auth is enabled.
     pub(crate) clients: BTreeMap<String, MemberClient>,
     pub(crate) passwords: Passwords,
     /// StatefulSets without an owner reference, which would not be garbage-collected with the cluster.
@@ -55,7 +55,7 @@ pub(crate) struct Children {
     claims: BTreeMap<String, PersistentVolumeClaim>,
     maps: BTreeMap<String, ConfigMap>,
     identity: Option<Identity>,
-    /// Members whose PVCs have lost their labels. Only read while there is no identity.
+    /// Members whose PVCs have lost their labels. Only populated if the identity ConfigMap is missing.
     unlabelled_members: Vec<String>,
 }
 
@@ -70,7 +70,7 @@ impl Children {
         let pods: Api<Pod> = Api::namespaced(client.clone(), namespace);
         let claims: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), namespace);
         let maps: Api<ConfigMap> = Api::namespaced(client.clone(), namespace);
-        // List StatefulSets before querying the membership, so that any set missing from it is really not a member.
+        // List StatefulSets before fetching the member list, so that a new member is not mistaken for a removed one.
         let sets = sets.list(&selector).await?.items;
         let name = names::identity(cluster);
         let (pods, claims, all_maps, identity) = tokio::try_join!(

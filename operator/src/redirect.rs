@@ -1,4 +1,4 @@
-//! Redirects the Service of a mirrored etcd to a MetaStore cluster during live migration, and reverts that.
+//! Redirects the source etcd's Service to a MetaStore cluster during live migration, and restores it on rollback.
 
 use std::collections::BTreeMap;
 
@@ -38,7 +38,7 @@ pub(crate) async fn redirect(
         Err(reason) => return Ok(Err(format!("the Service {name} {reason}"))),
     };
     let selector = cluster.selector();
-    // Check the selector, not the annotation: reapplying a chart restores the former but leaves the latter.
+    // Check the selector, because reapplying a Helm chart resets it while leaving our annotation in place.
     if before.selector == selector {
         return Ok(Ok(()));
     }
@@ -112,7 +112,6 @@ fn to_member_port(port: &ServicePort) -> ServicePort {
     port
 }
 
-/// Builds the merge patch that retargets a Service.
 fn retarget_patch(
     service: &Service,
     from: &ServiceTarget,

@@ -1,6 +1,6 @@
 //! Booleans and integers, parsed as by Go's flag package.
 
-/// An invalid number, boolean or duration, with the texts of Go's flag package.
+/// An invalid number, boolean or duration, with the error messages of Go's flag package.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum ParseError {

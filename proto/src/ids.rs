@@ -1,4 +1,4 @@
-//! Raft's numbers as distinct types, so that one cannot be passed for another. Messages and files hold plain integers.
+//! Newtypes for Raft terms, log indexes and member ids. Wire and disk formats use plain integers.
 
 use std::fmt;
 

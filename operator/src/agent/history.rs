@@ -72,7 +72,7 @@ pub(super) async fn undo(settings: &AgentSettings) -> anyhow::Result<String> {
     }
 }
 
-/// Runs a command and parses its JSON output. An undo prints a report even if it could not write all keys.
+/// Runs `metastore-history` and parses its JSON output, ignoring the exit status: a partial undo also prints a report.
 async fn run<T: DeserializeOwned>(
     settings: &AgentSettings,
     command: &str,

@@ -29,7 +29,7 @@ impl Applier<'_> {
             StartMode::Join(members) => {
                 MemberStart::Join { token: token()?, members: members.clone() }
             }
-            // Needs no token, so members can still start after the identity is lost.
+            // Needs no token, so members can still start after the identity ConfigMap is lost.
             StartMode::Run => MemberStart::Run,
         })
     }
@@ -93,8 +93,8 @@ impl Applier<'_> {
         };
         let client = &self.context.client;
         apply(client, &config_map(self.cluster, name, &start)).await?;
-        let is_unmarked = member.claim.as_ref().is_some_and(|claim| !claim.requires_peer_tls);
-        if is_unmarked && self.cluster.spec.tls.peer.mode == TlsMode::Required {
+        let lacks_annotation = member.claim.as_ref().is_some_and(|claim| !claim.requires_peer_tls);
+        if lacks_annotation && self.cluster.spec.tls.peer.mode == TlsMode::Required {
             let annotations = string_map([(names::PEER_TLS_ANNOTATION, "true")]);
             merge_annotations(
                 &self.api::<PersistentVolumeClaim>(),
@@ -112,12 +112,12 @@ impl Applier<'_> {
     pub(crate) async fn force_new_cluster(&self, name: &str) -> anyhow::Result<()> {
         let client = &self.context.client;
         let phase = MemberPhase::Recovering.as_str();
-        // Set the phase first. This config forces a new cluster on every start, and only the phase makes the operator
-        // revert it.
+        // Set the phase annotation first. The config below forces a new cluster on every start, and the operator
+        // reverts that config only for members in the Recovering phase.
         self.annotate(name, string_map([(names::PHASE_ANNOTATION, phase)])).await?;
         apply(client, &config_map(self.cluster, name, &MemberStart::ForceNewCluster)).await?;
         let mut set = stateful_set(self.cluster, name, phase, 1, None)?;
-        // Use a different hash, so that the member restarts now, and again later without the flag.
+        // Use a different hash, so that the member restarts now, and again later without `force-new-cluster`.
         set_template_hash(&mut set, FORCED_TEMPLATE_HASH);
         apply(client, &set).await?;
         Ok(())
@@ -142,9 +142,9 @@ impl Applier<'_> {
     }
 
     pub(crate) async fn fence(&self, name: &str) -> anyhow::Result<()> {
-        let mut change = replicas_patch(0);
-        annotate(&mut change.metadata, names::FENCED_ANNOTATION, "true");
-        merge(&self.api::<StatefulSet>(), name, &change).await?;
+        let mut patch = replicas_patch(0);
+        annotate(&mut patch.metadata, names::FENCED_ANNOTATION, "true");
+        merge(&self.api::<StatefulSet>(), name, &patch).await?;
         Ok(())
     }
 
@@ -187,8 +187,8 @@ impl Applier<'_> {
         };
         let resources = Some(storage_request(&size));
         let spec = Some(PersistentVolumeClaimSpec { resources, ..Default::default() });
-        let change = PersistentVolumeClaim { spec, ..Default::default() };
-        merge(&self.api::<PersistentVolumeClaim>(), &names::claim(name), &change).await?;
+        let patch = PersistentVolumeClaim { spec, ..Default::default() };
+        merge(&self.api::<PersistentVolumeClaim>(), &names::claim(name), &patch).await?;
         Ok(())
     }
 }

@@ -30,9 +30,9 @@ async fn compare_hashes(clients: BTreeMap<String, MemberClient>, revision: i64) 
         anyhow::Ok((name, hash))
     });
     let hashes = try_join_all(hashes).await?;
-    let compacted =
+    let compaction_differs =
         |pair: &[(_, KeysHash)]| pair[0].1.compact_revision != pair[1].1.compact_revision;
-    if hashes.windows(2).any(compacted) {
+    if hashes.windows(2).any(compaction_differs) {
         bail!("a compaction is in progress; the comparison will be retried");
     }
     let all_equal = hashes.windows(2).all(|pair| pair[0].1 == pair[1].1);
@@ -60,7 +60,7 @@ impl Applier<'_> {
         let mut result = None;
         match step {
             TaskStep::Defragment(member) => {
-                // A previous operator process may have done this just before it was killed.
+                // A previous operator process may have defragmented the member just before it was killed.
                 let since = task.status.as_ref().and_then(|status| status.started_at.as_ref());
                 let done_at = self.member(member).and_then(|observed| observed.defragmented_at);
                 let is_done = done_at.is_some_and(|at| since.is_some_and(|since| at >= since.0));
@@ -92,18 +92,18 @@ impl Applier<'_> {
                 result = Some(outcome?);
             }
             TaskStep::RedirectService(service) => {
-                let changed = redirect::redirect(&self.context.client, self.cluster, service);
-                let changed = changed
+                let outcome = redirect::redirect(&self.context.client, self.cluster, service);
+                let outcome = outcome
                     .await?
                     .map(|()| format!("{service} now routes new connections to this cluster"));
-                result = Some(phase_and_text(changed));
+                result = Some(phase_and_text(outcome));
             }
             TaskStep::RevertService(service) => {
-                let changed = redirect::revert(&self.context.client, self.cluster, service);
-                let changed = changed
+                let outcome = redirect::revert(&self.context.client, self.cluster, service);
+                let outcome = outcome
                     .await?
                     .map(|()| format!("{service} was reverted to its original target"));
-                result = Some(phase_and_text(changed));
+                result = Some(phase_and_text(outcome));
             }
             TaskStep::CutOver => {
                 let cutover = task.spec.cutover.clone().unwrap_or_default();
@@ -137,7 +137,7 @@ impl Applier<'_> {
             self.update_identity(&record).await?;
         }
         write_status(&api, name, "MetaStoreTask", &status).await?;
-        // Do this only once the status records the result of the test restore.
+        // Delete the test restore Job only after the task status has recorded its result.
         if *step == TaskStep::SafetyBackup {
             self.clean_up_test_restore(&uid_of(&task)).await?;
             self.start_safety_backup(&task).await?;
@@ -172,9 +172,9 @@ impl Applier<'_> {
     async fn start_job(
         &self,
         task: &MetaStoreTask,
-        make: impl FnOnce(&JobBuilder<'_>) -> Job,
+        build: impl FnOnce(&JobBuilder<'_>) -> Job,
     ) -> anyhow::Result<()> {
-        let job = make(&JobBuilder {
+        let job = build(&JobBuilder {
             owner: JobOwner {
                 kind: "MetaStoreTask",
                 name: &task.name_any(),

@@ -9,7 +9,6 @@ use metastore_proto::etcdserverpb as pb;
 use super::{CHANGE_TIMEOUT, CallError, MemberClient, already_exists, with_timeout};
 
 impl MemberClient {
-    /// Returns the names of all roles.
     pub(crate) async fn roles(&self) -> Result<Vec<String>, CallError> {
         let request = self.request(pb::AuthRoleListRequest {}, CHANGE_TIMEOUT);
         let response = with_timeout(CHANGE_TIMEOUT, self.auth().role_list(request)).await?;
@@ -100,7 +99,6 @@ fn role_of(user: &str) -> String {
     format!("{USER_ROLE_PREFIX}{user}")
 }
 
-/// Maps "user or role not found" to `None`.
 fn none_if_missing<T>(result: Result<T, CallError>) -> Result<Option<T>, CallError> {
     match result {
         Ok(response) => Ok(Some(response)),

@@ -8,7 +8,6 @@ use super::secrets::{Passwords, missing_passwords};
 use crate::context::Context;
 use crate::kubernetes::{self, ObjectState};
 
-/// Returns the desired shared objects for the observed state.
 pub(crate) fn desired_objects(
     context: &Context,
     cluster: &Cluster<'_>,
@@ -37,12 +36,11 @@ pub(crate) fn obsolete_objects(
     metastore_operator_resources::obsolete_objects(cluster, &desired, context.capabilities())
 }
 
-/// Returns the display name of an object that is to be deleted.
 pub(crate) fn obsolete_display_name(object: &serde_json::Value) -> String {
     format!("{} (no longer needed)", kubernetes::display_name(object))
 }
 
-/// Returns the names of the shared objects that are stale, missing (a subset of stale), and owned by someone else.
+/// Returns three lists of object names: stale, missing (a subset of stale), and foreign (not managed by us).
 pub(crate) async fn stale_objects(
     context: &Context,
     cluster: &Cluster<'_>,
@@ -57,13 +55,12 @@ pub(crate) async fn stale_objects(
     let (mut missing, mut foreign) = (Vec::new(), Vec::new());
     let desired = desired_objects(context, cluster, observed);
     let obsolete = obsolete_objects(context, cluster, observed);
-    // Fetch concurrently, since each round trip takes milliseconds.
     let find = |object| kubernetes::find(&context.client, object);
-    let (state, obsolete_states) = tokio::try_join!(
+    let (desired_states, obsolete_states) = tokio::try_join!(
         try_join_all(desired.iter().map(find)),
         try_join_all(obsolete.iter().map(find)),
     )?;
-    for (object, state) in desired.iter().zip(state) {
+    for (object, state) in desired.iter().zip(desired_states) {
         missing.extend((state == ObjectState::Missing).then(|| kubernetes::display_name(object)));
         match state {
             ObjectState::UpToDate | ObjectState::Terminating => {}

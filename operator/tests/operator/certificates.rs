@@ -139,7 +139,7 @@ fn ca_rotates_in_three_steps_with_delays() {
         assert_ne!(switched.current, first.current);
         assert!(!switched.has_signed(&leaf_secret(&both)), "signed by the old CA");
         let trust_bundle = both.trust_bundle();
-        assert!(trust_bundle.contains(&switched.current.0), "it was trusted before it signed");
+        assert!(trust_bundle.contains(&switched.current.0), "the new CA was already trusted");
         assert!(switched.trust_bundle().contains(&first.current.0));
 
         let done = step(&switched, RotationStep::Retire, 4);
@@ -150,8 +150,8 @@ fn ca_rotates_in_three_steps_with_delays() {
             "a requested rotation runs only once"
         );
         // The CA also rotates automatically before it expires.
-        let years = 9 * 366 * 24;
-        assert_eq!(done.next_step(cluster, later(years)), Some(RotationStep::Introduce));
+        let nine_years = 9 * 366 * 24;
+        assert_eq!(done.next_step(cluster, later(nine_years)), Some(RotationStep::Introduce));
     });
 }
 
@@ -179,15 +179,15 @@ fn members_trust_the_operator_ca_before_it_replaces_another_issuer() {
             step_at: Some(later(0)),
             ..other.clone()
         };
-        assert!(is_due(&presented, &both), "they do not trust the new one yet");
+        assert!(is_due(&presented, &both), "the trust bundle lacks the new CA");
         let trust_bundle = ByteString(both.trust_bundle().into_bytes());
         presented.data.as_mut().unwrap().insert("ca.crt".into(), trust_bundle);
-        assert!(!is_due(&presented, &both), "they keep their certificate");
+        assert!(!is_due(&presented, &both), "the certificate is not reissued yet");
         assert_eq!(both.next_step(&cluster, later(5)), None);
         assert_eq!(both.next_step(&cluster, later(11)), Some(RotationStep::Switch));
 
         let switched = both.after(RotationStep::Switch, &cluster).unwrap();
-        assert!(is_due(&presented, &switched), "the new one signs");
+        assert!(is_due(&presented, &switched), "the new CA must reissue the certificate");
         assert!(switched.trust_bundle().contains(&other.current.0));
         assert!(!is_due(&leaf_secret(&switched), &switched));
     });
@@ -195,7 +195,7 @@ fn members_trust_the_operator_ca_before_it_replaces_another_issuer() {
 
 /// The user switched to cert-manager and is now switching back.
 #[test]
-fn untrusted_ca_gets_a_successor_that_is_trusted_before_it_signs() {
+fn displaced_ca_is_rotated_before_signing() {
     with_cluster(0, |cluster| {
         let (former, other) = (test_ca(cluster), test_ca(cluster));
         let after = |trust_bundle: Option<String>| {

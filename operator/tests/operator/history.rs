@@ -21,7 +21,7 @@ use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// Unless it is escaped, Kubernetes expands `$$` to `$`.
+/// Contains `$$` to test escaping: Kubernetes expands `$$` to `$` in container arguments and environment variables.
 const PREFIX: &str = "shop$$/";
 
 /// A fake node that maps container paths to a temporary directory and Service addresses to a local member.
@@ -114,7 +114,7 @@ impl Node {
     }
 
     async fn wait_until_archived(&self, revision: i64) {
-        eventually("the revision is stored", TIMEOUT, || async {
+        eventually("the revision is archived", TIMEOUT, || async {
             let url = format!("http://127.0.0.1:{}/status", self.port);
             let body = Command::new("curl").args(["-s", &url]).output().await.unwrap().stdout;
             match serde_json::from_slice::<HistoryReport>(&body) {

@@ -14,7 +14,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ManagedFieldsEntry, ObjectM
 use kube::runtime::controller::Action as Requeue;
 use metastore_operator::settings::Settings;
 use metastore_operator::testing::{
-    Context, client_with_timeout, contains, counters_are_due, make_context, pass,
+    Context, client_with_timeout, contains, counters_are_due, make_context, reconcile_once,
 };
 use metastore_operator_api::{
     ClusterSpec, ClusterStatus, MemberStatus, MetaStoreCluster, MirrorStatus, names,
@@ -40,9 +40,7 @@ use faults::{Fault, FaultInjector};
 use members::{Addresses, ClusterState, Running};
 
 const MAX_BODY_BYTES: usize = 1 << 20;
-/// More passes than any test needs.
 const MAX_PASSES: usize = 60;
-/// Much longer than the fake server takes to respond.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// The timeout under fault injection, where requests often hang and spurious timeouts are harmless.
 const SHORT_REQUEST_TIMEOUT: Duration = Duration::from_millis(300);
@@ -86,10 +84,10 @@ enum CrashPolicy {
 #[derive(Default)]
 struct Server {
     world: Mutex<World>,
-    /// Writes that changed something; the next field holds those that did not.
+    /// Writes that changed state.
     changes: Mutex<Vec<String>>,
     noop_calls: Mutex<Vec<String>>,
-    /// The number of calls to the slow method.
+    /// The number of calls to `World::slow_method`.
     slow_calls: Mutex<u32>,
     crash_policy: Mutex<CrashPolicy>,
     /// Notified when the operator crashes.
@@ -110,7 +108,7 @@ impl Server {
         let crashes = match *self.crash_policy.lock() {
             CrashPolicy::None => false,
             CrashPolicy::Each => true,
-            CrashPolicy::One(number) => changes.len() == number + 1,
+            CrashPolicy::One(index) => changes.len() == index + 1,
         };
         if crashes {
             self.crashed.notify_one();
@@ -360,13 +358,13 @@ impl World {
                 continue;
             };
             let member = running.get(name);
-            let serves =
+            let ready =
                 member.is_some_and(|member| Some(member.id) != *repairing) && state.leader != 0;
             pod["status"] = json!({
                 "phase": "Running",
                 "startTime": "2026-01-01T00:00:00Z",
                 "podIP": member.map(|member| member.address.to_string()),
-                "conditions": [{"type": "Ready", "status": if serves { "True" } else { "False" }}],
+                "conditions": [{"type": "Ready", "status": if ready { "True" } else { "False" }}],
             });
         }
     }
@@ -417,7 +415,7 @@ fn failure(code: u16) -> Response {
 
 /// Drops the connection in the middle of the response.
 fn drop_connection() -> Response {
-    let error = std::io::Error::other("cut");
+    let error = std::io::Error::other("connection reset");
     let body = futures::stream::iter([Ok(axum::body::Bytes::from("{")), Err(error)]);
     axum::body::Body::from_stream(body).into_response()
 }
@@ -427,9 +425,9 @@ async fn handle(server: &Arc<Server>, request: Request) -> Response {
     let path = parts.uri.path().to_owned();
     let body = axum::body::to_bytes(body, MAX_BODY_BYTES).await.unwrap();
     let mut body: Value = serde_json::from_slice(&body).unwrap_or_default();
-    if let Some(start) = body["metadata"]["generateName"].as_str() {
+    if let Some(prefix) = body["metadata"]["generateName"].as_str() {
         let uid = server.changes.lock().len().to_string();
-        let metadata = json!({"name": format!("{start}{uid}"), "uid": uid});
+        let metadata = json!({"name": format!("{prefix}{uid}"), "uid": uid});
         merge(&mut body["metadata"], metadata);
     }
     let node = path.strip_prefix("/api/v1/").filter(|rest| !rest.starts_with("namespaces/"));
@@ -442,7 +440,7 @@ async fn handle(server: &Arc<Server>, request: Request) -> Response {
         server.world.lock().events.extend(body["reason"].as_str().map(ToOwned::to_owned));
         return axum::Json(body).into_response();
     }
-    let or_missing = |object: Option<Value>| {
+    let or_not_found = |object: Option<Value>| {
         object.map_or_else(|| failure(404), |object| axum::Json(object).into_response())
     };
     if parts.method == Method::GET {
@@ -450,7 +448,7 @@ async fn handle(server: &Arc<Server>, request: Request) -> Response {
             return axum::Json(server.list(segments[0])).into_response();
         };
         let path = format!("{}/{name}", segments[0]);
-        return or_missing(server.world.lock().objects.get(&path).cloned());
+        return or_not_found(server.world.lock().objects.get(&path).cloned());
     }
     let name = segments.get(1).copied().or(body["metadata"]["name"].as_str());
     let path = format!("{}/{}", segments[0], name.unwrap());
@@ -464,7 +462,7 @@ async fn handle(server: &Arc<Server>, request: Request) -> Response {
         // The caller gets no response.
         std::future::pending::<()>().await;
     }
-    or_missing(object)
+    or_not_found(object)
 }
 
 struct Harness {
@@ -521,7 +519,7 @@ impl Harness {
         let router = axum::Router::new().fallback(serve).with_state(server.clone());
         tokio::spawn(async move { axum::serve(listener, router).await.unwrap() });
         let mut config = kube::Config::new(url.parse().unwrap());
-        // Loading the system roots takes longer than a pass, and nothing here uses TLS.
+        // Loading the system root CAs takes longer than a pass, and nothing here uses TLS.
         config.root_cert = Some(Vec::new());
         let client = client_with_timeout(&config, request_timeout).unwrap();
         Self {
@@ -541,7 +539,7 @@ impl Harness {
         tokio::select! {
             biased;
             () = self.server.crashed.notified() => None,
-            outcome = Box::pin(pass(&object, &self.context)) => Some(outcome),
+            outcome = Box::pin(reconcile_once(&object, &self.context)) => Some(outcome),
         }
     }
 

@@ -347,7 +347,7 @@ impl Data {
             let voters: BTreeSet<MemberId> = identity.seeds.iter().map(|seed| seed.id).collect();
             metastore_consensus::bootstrap_cluster(&log, identity.member_id, voters)?;
         }
-        if let Some(reason) = state_machine.directory.current().check_binary_version() {
+        if let Some(reason) = state_machine.member_list.current().check_binary_version() {
             return Err(RunError::Fatal(reason));
         }
         let is_checked = is_restart && config.feature_gates.is_enabled("InitialCorruptCheck");
@@ -434,7 +434,7 @@ async fn join(
         assemble::consensus_options(config, &identity, health),
         log,
         Arc::clone(&state_machine) as _,
-        Arc::new(Peers::new(Arc::clone(&state_machine.directory), identity.seeds.clone())),
+        Arc::new(Peers::new(Arc::clone(&state_machine.member_list), identity.seeds.clone())),
         Arc::new(sockets.dialer),
         move || transport::listeners(peer_sockets, &listener_handler),
         handler,
@@ -563,7 +563,7 @@ fn serve(
 /// Until then, no member can join and version-dependent requests are rejected.
 async fn wait_for_cluster_version(member: &Member) {
     let decided = async {
-        while member.directory.current().version().is_none() {
+        while member.member_list.current().version().is_none() {
             tokio::time::sleep(VERSION_POLL_INTERVAL).await;
         }
     };

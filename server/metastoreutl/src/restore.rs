@@ -7,7 +7,7 @@ use metastore_auth::password::{self, BcryptCost};
 use metastore_consensus::state_machine::LogPosition;
 use metastore_data_directory::identity::Identity;
 use metastore_data_directory::ids as identity;
-use metastore_data_directory::members::Directory;
+use metastore_data_directory::members::MemberList;
 use metastore_etcd_files::etcd_directory::seeds;
 use metastore_etcd_files::etcd_members::read_members;
 use metastore_etcd_files::etcd_output::create_directory;
@@ -206,10 +206,10 @@ impl Restored {
         arguments: &MemberArguments,
     ) -> Result<NewMember, Failure> {
         let members = self.members.iter().cloned();
-        let directory = Directory {
+        let member_list = MemberList {
             members: members.map(|member| (member.id(), member)).collect(),
             cluster_version: read_members(database)?.cluster_version,
-            ..Directory::default()
+            ..MemberList::default()
         };
         // As if one entry had added each member; etcd counts entries from 1, openraft from 0.
         let position = LogPosition { term: FIRST_TERM, index: self.members.len() as u64 - 1 };
@@ -221,9 +221,9 @@ impl Restored {
                 member_id: self.member_id,
                 forms_cluster: false,
                 log_exists: true,
-                seeds: seeds(&directory),
+                seeds: seeds(&member_list),
             },
-            directory,
+            member_list,
             position,
             vote: (FIRST_TERM, first),
             entries: Vec::new(),

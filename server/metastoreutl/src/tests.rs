@@ -7,7 +7,7 @@ use bytes::Bytes;
 use metastore_consensus::state_machine::LogPosition;
 use metastore_data_directory::engines::EngineKind;
 use metastore_data_directory::identity::Identity;
-use metastore_data_directory::members::Directory;
+use metastore_data_directory::members::MemberList;
 use metastore_etcd_files::etcd_directory::seeds;
 use metastore_etcd_files::export::{FileReceiver, export};
 use metastore_etcd_files::format::BoltFile;
@@ -122,8 +122,8 @@ impl FileReceiver for FileWriter {
 }
 
 fn new_member() -> NewMember {
-    let mut directory = Directory::default();
-    directory.members.insert(
+    let mut member_list = MemberList::default();
+    member_list.members.insert(
         MemberId(7),
         MemberRecord {
             id: 7,
@@ -139,9 +139,9 @@ fn new_member() -> NewMember {
             member_id: MemberId(7),
             forms_cluster: false,
             log_exists: true,
-            seeds: seeds(&directory),
+            seeds: seeds(&member_list),
         },
-        directory,
+        member_list,
         position,
         vote: (1, 7),
         entries: Vec::new(),

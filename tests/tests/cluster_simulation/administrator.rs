@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use metastore_data_directory::members::Directory;
+use metastore_data_directory::members::MemberList;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::internal::{MemberRecord, membership_command::Change};
 use metastore_proto::{MemberId, RequestError};
@@ -143,12 +143,12 @@ impl Administrator {
     }
 
     /// Fetches the member list with a linearizable read.
-    async fn members(&mut self) -> Option<Arc<Directory>> {
+    async fn members(&mut self) -> Option<Arc<MemberList>> {
         let endpoint = self.endpoint();
         let read = invoke(&endpoint, |member| {
             Box::pin(async move {
                 member.replication.linearize().await.ok()?;
-                Some(member.directory.current())
+                Some(member.member_list.current())
             })
         });
         let members = read.await.flatten()?;
@@ -156,7 +156,7 @@ impl Administrator {
         Some(members)
     }
 
-    async fn add(&mut self, id: u64, members: &Directory, is_learner: bool) {
+    async fn add(&mut self, id: u64, members: &MemberList, is_learner: bool) {
         let record = MemberRecord {
             id,
             is_learner,

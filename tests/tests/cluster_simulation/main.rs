@@ -775,8 +775,8 @@ impl Simulation {
             let running = self.running();
             let states = self.invoke_all(&running, |member| {
                 Box::pin(async move {
-                    let directory = member.directory.current();
-                    let voters = directory.voters().map(MemberRecord::id);
+                    let member_list = member.member_list.current();
+                    let voters = member_list.voters().map(MemberRecord::id);
                     (member.replication.consensus.status(), voters.collect::<BTreeSet<_>>())
                 })
             })?;
@@ -826,31 +826,31 @@ impl Simulation {
     fn check_member_list(&mut self, member: u64) -> Result<BTreeSet<MemberId>, String> {
         let mut replies = self.invoke_all(&[member], |member| {
             Box::pin(
-                async move { (member.directory.current(), member.replication.consensus.status()) },
+                async move { (member.member_list.current(), member.replication.consensus.status()) },
             )
         })?;
-        let (directory, status) = replies.remove(0);
-        let voters: BTreeSet<MemberId> = directory.voters().map(MemberRecord::id).collect();
-        let learners = directory.members.values().filter(|member| member.is_learner);
+        let (member_list, status) = replies.remove(0);
+        let voters: BTreeSet<MemberId> = member_list.voters().map(MemberRecord::id).collect();
+        let learners = member_list.members.values().filter(|member| member.is_learner);
         let learners: BTreeSet<MemberId> = learners.map(MemberRecord::id).collect();
         if voters != status.voters || learners != status.learners {
-            return Err(format!("{directory:?} does not match {status:?}"));
+            return Err(format!("{member_list:?} does not match {status:?}"));
         }
-        let was_added = |id| directory.members.contains_key(&id) || directory.removed.contains(&id);
+        let was_added = |id| member_list.members.contains_key(&id) || member_list.removed.contains(&id);
         for change in &*self.shared.changes.acknowledged.lock() {
             let done = match change {
                 MemberChange::Add(member) => was_added(member.id()),
                 MemberChange::Promote(id) => {
-                    voters.contains(&MemberId(*id)) || directory.removed.contains(&MemberId(*id))
+                    voters.contains(&MemberId(*id)) || member_list.removed.contains(&MemberId(*id))
                 }
-                MemberChange::Remove(id) => directory.removed.contains(&MemberId(*id)),
+                MemberChange::Remove(id) => member_list.removed.contains(&MemberId(*id)),
                 MemberChange::ForceSingle(_) => false,
             };
             if !done {
-                return Err(format!("{change:?} is lost: {directory:?}"));
+                return Err(format!("{change:?} is lost: {member_list:?}"));
             }
         }
-        Ok(directory.removed.clone())
+        Ok(member_list.removed.clone())
     }
 
     /// A removed member must exit if its own membership still includes a current member.

@@ -407,7 +407,7 @@ impl Process {
             options,
             log,
             Arc::new(Observer::new(id, state_machine.clone(), environment.clone(), self.version)),
-            Arc::new(Peers::new(state_machine.directory.clone(), identity.seeds.clone())),
+            Arc::new(Peers::new(state_machine.member_list.clone(), identity.seeds.clone())),
             network.connector(id),
             vec![network.listen(id)],
             peer_service.clone(),

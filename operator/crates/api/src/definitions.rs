@@ -22,11 +22,11 @@ const HEADER: &str =
 pub fn definitions() -> Vec<CustomResourceDefinition> {
     // Derived names must fit Kubernetes' limit of 63 characters.
     let limits = [
-        (MetaStoreCluster::crd(), 46, "the names of members begin"),
-        (MetaStoreBackup::crd(), 56, "the names of Jobs begin"),
-        (MetaStoreBackupSchedule::crd(), 41, "the names of backups begin"),
+        (MetaStoreCluster::crd(), 46, "member"),
+        (MetaStoreBackup::crd(), 56, "Job"),
+        (MetaStoreBackupSchedule::crd(), 41, "backup"),
     ];
-    let limited = limits.map(|(definition, max, why)| with_name_limit(definition, max, why));
+    let limited = limits.map(|(definition, max, child)| with_name_limit(definition, max, child));
     let others = [MetaStoreTask::crd(), MetaStoreUser::crd()];
     let all = limited.into_iter().chain(others);
     all.map(with_default_status).map(without_unknown_formats).collect()
@@ -35,12 +35,12 @@ pub fn definitions() -> Vec<CustomResourceDefinition> {
 fn with_name_limit(
     mut definition: CustomResourceDefinition,
     max_length: usize,
-    why: &str,
+    child: &str,
 ) -> CustomResourceDefinition {
     let rule = ValidationRule {
         rule: format!("self.metadata.name.size() <= {max_length}"),
         message: Some(format!(
-            "the name must not be longer than {max_length} characters: {why} with it"
+            "the name must not be longer than {max_length} characters: it prefixes {child} names"
         )),
         ..ValidationRule::default()
     };
@@ -53,7 +53,7 @@ fn with_name_limit(
     definition
 }
 
-/// kstatus treats an object without a status as ready, so `helm install --wait` would return too early.
+/// Sets a default status. Without one, kstatus treats a new object as ready, and `helm install --wait` returns early.
 fn with_default_status(mut definition: CustomResourceDefinition) -> CustomResourceDefinition {
     let schemas = definition.spec.versions.iter_mut().filter_map(|version| {
         version.schema.as_mut()?.open_api_v3_schema.as_mut()?.properties.as_mut()?.get_mut("status")
@@ -66,7 +66,7 @@ fn with_default_status(mut definition: CustomResourceDefinition) -> CustomResour
 
 /// Drops the `uint*` formats, which Kubernetes warns about. `minimum` already expresses the constraint.
 fn without_unknown_formats(definition: CustomResourceDefinition) -> CustomResourceDefinition {
-    fn clean(value: &mut Value) {
+    fn strip_formats(value: &mut Value) {
         match value {
             Value::Object(fields) => {
                 if fields
@@ -76,14 +76,14 @@ fn without_unknown_formats(definition: CustomResourceDefinition) -> CustomResour
                 {
                     fields.remove("format");
                 }
-                fields.values_mut().for_each(clean);
+                fields.values_mut().for_each(strip_formats);
             }
-            Value::Array(values) => values.iter_mut().for_each(clean),
+            Value::Array(values) => values.iter_mut().for_each(strip_formats),
             _ => {}
         }
     }
     let mut value = serde_json::to_value(&definition).expect("definitions are plain data");
-    clean(&mut value);
+    strip_formats(&mut value);
     serde_json::from_value(value).expect("removing a format keeps the CRD valid")
 }
 
@@ -171,7 +171,6 @@ fn strict(schema: &Value) -> Value {
     }
 }
 
-/// Renders the API reference.
 fn reference_page() -> String {
     let mut page = String::from(
         "<!-- Generated from operator/crates/api by `make fix`; a test fails when it is stale. -->

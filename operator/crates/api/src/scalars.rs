@@ -137,14 +137,14 @@ mod tests {
 
     #[test]
     fn go_duration_syntax_is_parsed() {
-        let read = |text: &str| DurationText::from(text).parse();
-        assert_eq!(read("100ms"), Some(Duration::from_millis(100)));
-        assert_eq!(read("1h30m"), Some(Duration::from_secs(5400)));
-        assert_eq!(read("1.5s"), Some(Duration::from_millis(1500)));
-        assert_eq!(read("99999999h"), read("9999999h"));
-        assert_eq!(read("5"), None);
-        assert_eq!(read("5 m"), None);
-        assert_eq!(read("99999999999999999999999h"), None);
+        let parse = |text: &str| DurationText::from(text).parse();
+        assert_eq!(parse("100ms"), Some(Duration::from_millis(100)));
+        assert_eq!(parse("1h30m"), Some(Duration::from_secs(5400)));
+        assert_eq!(parse("1.5s"), Some(Duration::from_millis(1500)));
+        assert_eq!(parse("99999999h"), parse("9999999h"));
+        assert_eq!(parse("5"), None);
+        assert_eq!(parse("5 m"), None);
+        assert_eq!(parse("99999999999999999999999h"), None);
     }
 
     #[test]

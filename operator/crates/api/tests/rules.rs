@@ -12,7 +12,6 @@ use serde_json::{Value, json};
 /// A test case for one rule.
 struct Case {
     kind: &'static str,
-    /// The prefix of the rule's message.
     message_prefix: &'static str,
     /// The old spec, for transition rules.
     old: Option<Value>,
@@ -30,7 +29,6 @@ fn rule_case(
     Case { kind, message_prefix, old: None, accepted, rejected }
 }
 
-/// A transition rule.
 fn transition_case(
     kind: &'static str,
     message_prefix: &'static str,
@@ -69,7 +67,7 @@ fn cases() -> Vec<Case> {
     let bootstrap_from = |source: Value| json!({"bootstrap": {"restore": {"source": source}}});
     let restore_from = |source: Value| json!({"clusterRef": a, "restoreInPlace": {"acceptDataLoss": "1", "source": source}});
     let point_in_time = || json!({"store": claim, "history": "n/c", "at": "7"});
-    let nothing = || json!({"store": claim});
+    let store_only = || json!({"store": claim});
     let artifact_at = || json!({"store": claim, "artifact": "x", "at": "7"});
     vec![
         rule_case(
@@ -88,11 +86,11 @@ fn cases() -> Vec<Case> {
             CLUSTER,
             "exactly one of artifact and",
             bootstrap_from(point_in_time()),
-            bootstrap_from(nothing()),
+            bootstrap_from(store_only()),
         ),
         rule_case(
             CLUSTER,
-            "at needs history",
+            "source.at requires source.history",
             bootstrap_from(point_in_time()),
             bootstrap_from(artifact_at()),
         ),
@@ -100,11 +98,11 @@ fn cases() -> Vec<Case> {
             TASK,
             "exactly one of artifact and",
             restore_from(point_in_time()),
-            restore_from(nothing()),
+            restore_from(store_only()),
         ),
         rule_case(
             TASK,
-            "at needs history",
+            "source.at requires source.history",
             restore_from(point_in_time()),
             restore_from(artifact_at()),
         ),
@@ -154,7 +152,7 @@ fn cases() -> Vec<Case> {
         ),
         transition_case(
             CLUSTER,
-            "replicas cannot change while the cluster hibernates",
+            "replicas cannot change while the cluster is hibernated",
             json!({"hibernated": true, "replicas": 3}),
             json!({"hibernated": false, "replicas": 5}),
             json!({"hibernated": true, "replicas": 5}),
@@ -197,7 +195,7 @@ fn cases() -> Vec<Case> {
         ),
         rule_case(
             CLUSTER,
-            "extraConfig must not name keys",
+            "extraConfig must not contain keys",
             json!({"config": {"extraConfig": {"max-txn-ops": "256"}}}),
             json!({"config": {"extraConfig": {"initial-cluster": "a=http://a:2380"}}}),
         ),
@@ -402,7 +400,6 @@ fn cluster_can_be_restored_during_peer_tls_migration() {
     }
 }
 
-/// A new rule needs a case above.
 #[test]
 fn every_rule_has_a_test_case() {
     fn collect(schema: &Value, messages: &mut BTreeSet<String>) {

@@ -10,8 +10,8 @@ use crate::records::{Alarm, BadTemplate, RestoreRecord};
 /// restarted once more, without the flag.
 pub const FORCED_TEMPLATE_HASH: &str = "recovering";
 
-/// Template hash prefix of a member that resets the root password on startup, followed by the Secret's version. No
-/// desired template has such a hash, so the member is restarted once more, without the password.
+/// A member that resets the root password on startup has this prefix plus the Secret's version as its template hash.
+/// No desired template has such a hash, so the member is restarted once more, without the password.
 pub const PASSWORD_HASH_PREFIX: &str = "password-";
 
 /// A single idempotent step.
@@ -33,20 +33,20 @@ pub enum Action {
     UpdateIdentity(IdentityChange),
     /// Apply the shared objects: Services, disruption budgets, configuration and so on.
     ApplySharedObjects,
-    /// Issue the certificates that are due, without touching anything else.
+    /// Issue or renew the certificates that are due, without touching anything else.
     SignCertificates,
     /// Create the StatefulSet of a member.
     CreateMember {
         /// Member name.
         name: String,
-        /// What it may do if its volume is empty.
+        /// How the member starts if its volume is empty.
         start: StartMode,
     },
     /// Rewrite a member's startup configuration without restarting it.
     SetStartMode {
         /// Member name.
         name: String,
-        /// What it may do if its volume is empty.
+        /// How the member starts if its volume is empty.
         start: StartMode,
         /// Member id, once known.
         member_id: Option<u64>,
@@ -172,7 +172,6 @@ pub enum Action {
     DeleteData,
 }
 
-/// Shorthand constructors for the rules.
 impl Action {
     pub(crate) fn create_member(name: &str, start: StartMode) -> Self {
         let name = name.to_owned();
@@ -217,11 +216,9 @@ impl Action {
         let result = result.into();
         Self::task(name, TaskStep::Finish { phase, result })
     }
-}
 
-impl Action {
-    /// Whether failures are retried with exponential backoff. Members can serve without any of these actions. Those
-    /// that write objects may be rejected by a webhook, and the rest are expensive for a member.
+    /// Whether failures are retried with exponential backoff. True for actions that availability does not depend on,
+    /// and that an admission webhook may reject or that are expensive for a member.
     pub fn backs_off_on_failure(&self) -> bool {
         matches!(
             self,
@@ -293,7 +290,7 @@ impl Action {
 /// An update to the identity ConfigMap.
 #[derive(Clone, Debug, PartialEq)]
 pub enum IdentityChange {
-    /// The seed is serving: record its cluster id, and the effective spec as known good.
+    /// The seed member is serving: record its cluster id, and mark the effective spec as known good.
     RecordClusterId(u64),
     /// Set or clear the member that is about to be added.
     Pending(Option<String>),
@@ -322,7 +319,7 @@ pub enum IdentityChange {
     },
     /// The task with this name has failed after it started.
     TaskFailed(String),
-    /// Replace this member to spread out the quorum. `None` once it is spread.
+    /// Replace this member so that no node or zone holds a quorum. `None` ends the rebalancing.
     Rebalance(Option<String>),
     /// Space reclamation has finished.
     ReclaimFinished,
@@ -333,20 +330,20 @@ pub enum IdentityChange {
     BadTemplate(BadTemplate),
     /// An in-place restore has started: all members will be retired.
     RestoreStarted(Box<RestoreRecord>),
-    /// The old members are gone: this one bootstraps the cluster from the backup.
+    /// The old members are gone: this member bootstraps the cluster from the backup.
     Rebootstrap(String),
     /// The restored cluster is serving.
     RestoreFinished,
 }
 
-/// What a member may do when it starts with an empty volume.
+/// How a member starts if its volume is empty.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum StartMode {
     /// Bootstrap a single-member cluster.
     Bootstrap,
     /// Join the members with these names and peer URLs.
     Join(Vec<(String, String)>),
-    /// Nothing: the member refuses to start without its data.
+    /// Refuse to start without existing data.
     Run,
 }
 

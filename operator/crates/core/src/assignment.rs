@@ -1,7 +1,7 @@
 //! Assigns each cluster to a single installation of the operator.
 //!
-//! Two installations with different images would take turns restarting the members forever. So the first one keeps the
-//! cluster. A second one may request it, but only takes over if the first does not respond.
+//! Two installations with different images would take turns restarting the members forever. So the first installation
+//! holds the cluster. Another may request the cluster, but takes over only if the holder does not reject the request.
 
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -36,7 +36,7 @@ pub struct Candidate {
 
 impl Assignment {
     /// Returns the assignment after a reconcile by `installation`, which may modify the cluster only if it
-    /// ends up as the holder. `current` is the current assignment, if any.
+    /// ends up as the holder.
     pub fn next(current: Option<&Self>, installation: &str, now: Timestamp) -> Self {
         let acquired = Self { holder: installation.to_owned(), candidate: None };
         let Some(current) = current else { return acquired };
@@ -94,7 +94,7 @@ mod tests {
             assert!(!reconcile("second", now).0);
             assert_eq!(reconcile("first", now), (true, true));
         }
-        // The first one is uninstalled.
+        // The first operator is uninstalled.
         let gone_at = now;
         while !reconcile("second", now).0 {
             now += SignedDuration::from_mins(1);

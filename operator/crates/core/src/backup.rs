@@ -16,7 +16,7 @@ const JOB_INTERVAL: Duration = Duration::from_secs(15);
 const WAIT_INTERVAL: Duration = Duration::from_secs(10);
 /// Minimum delay between attempts to delete an artifact. The delay grows with the time since the first failure.
 const MIN_DELETION_BACKOFF: SignedDuration = SignedDuration::from_hours(1);
-/// Maximum delay between those attempts.
+/// Maximum delay between attempts to delete an artifact.
 const MAX_DELETION_BACKOFF: SignedDuration = SignedDuration::from_hours(7 * 24);
 /// Maximum delay before retrying a Job that the API server rejected.
 const MAX_REJECTION_BACKOFF: Duration = Duration::from_secs(300);
@@ -32,13 +32,13 @@ pub struct BackupObservation {
     pub namespace: String,
     /// Object UID.
     pub uid: String,
-    /// Generation of its spec.
+    /// The object's `metadata.generation`.
     pub generation: i64,
-    /// Its status.
+    /// The current status.
     pub status: BackupStatus,
-    /// Whether its schedule's retention policy has expired it.
+    /// Whether the backup is marked as expired, and must be deleted.
     pub is_expired: bool,
-    /// The source of the data, or the reason and message why there is none.
+    /// The source of the data, or a condition reason and message if no member can be backed up.
     pub source: Result<BackupSource, (&'static str, String)>,
     /// State of the Job named by [`awaited_job`].
     pub job: JobState,
@@ -97,7 +97,7 @@ pub fn awaited_job(status: &BackupStatus, is_expired: bool) -> Option<JobPurpose
     }
 }
 
-/// Serializes a backup's outcome for its annotation. `None` if there is none yet, so the backup can simply rerun.
+/// Serializes a backup's outcome for its annotation. Returns `None` while the backup is pending or running.
 pub fn backup_outcome(status: &BackupStatus) -> Option<String> {
     if matches!(status.phase, JobPhase::Pending | JobPhase::Running) {
         return None;
@@ -106,7 +106,7 @@ pub fn backup_outcome(status: &BackupStatus) -> Option<String> {
 }
 
 /// Restores the status of a recreated backup from its annotation. Anyone who creates a backup can set that annotation,
-/// so it may not configure Pods or name another namespace's artifact, which expiry would delete.
+/// so the annotation must not configure Pods or name another namespace's artifact, which expiry would delete.
 pub fn recreated_backup_status(outcome: &str, namespace: &str) -> Option<BackupStatus> {
     let status: BackupStatus = serde_json::from_str(outcome).ok()?;
     let is_in_namespace =
@@ -309,7 +309,7 @@ impl Transition<'_> {
                 self.report_job_progress(conditions::VERIFIED);
                 return BackupAction::Wait(Some(JOB_INTERVAL));
             }
-            JobState::Missing => return self.start(JobPurpose::Verify),
+            JobState::Missing => return self.start_job(JobPurpose::Verify),
             JobState::Failed(message) => {
                 self.status.phase = JobPhase::Failed;
                 let message = self.failure_message(conditions::VERIFIED, message);
@@ -339,8 +339,7 @@ impl Transition<'_> {
         self.set_condition(kind, false, reasons::UNKNOWN, message);
     }
 
-    /// Starts a Job for the existing artifact.
-    fn start(&self, purpose: JobPurpose) -> BackupAction {
+    fn start_job(&self, purpose: JobPurpose) -> BackupAction {
         BackupAction::StartJob { purpose, artifact: self.artifact(), member: String::new() }
     }
 
@@ -363,7 +362,7 @@ impl Transition<'_> {
                     self.status.deletion_retry_at = Some(retry_at);
                     BackupAction::Wait(Some(delay))
                 }
-                _ => self.start(JobPurpose::Delete),
+                _ => self.start_job(JobPurpose::Delete),
             },
         }
     }

@@ -14,11 +14,11 @@ pub enum ClusterHealth {
     Healthy,
     /// There is a quorum, but at least one voter is not serving.
     Degraded,
-    /// There is no quorum, though it may return.
+    /// Quorum is lost, possibly only temporarily.
     QuorumLost,
     /// Pods are ready, but the operator cannot reach any of them.
     Unreachable,
-    /// Members report conflicting or foreign cluster ids. Nothing may be changed.
+    /// Members report conflicting or unexpected cluster ids. The operator must not change anything.
     SplitBrain,
 }
 
@@ -59,11 +59,11 @@ pub(crate) fn is_healthy(observation: &Observation, listed: &ListedMember) -> bo
         return false;
     };
     // While the CORRUPT alarm is raised, every member reports that it is not ready.
-    let readiness_counts = observation.alarm(AlarmKind::Corrupt).is_none();
+    let check_readiness = observation.alarm(AlarmKind::Corrupt).is_none();
     let is_unavailable = member
         .pod
         .as_ref()
-        .is_some_and(|pod| pod.is_terminating || (readiness_counts && !pod.is_ready));
+        .is_some_and(|pod| pod.is_terminating || (check_readiness && !pod.is_ready));
     let is_serving = member
         .probe
         .response()

@@ -6,7 +6,7 @@ use metastore_operator_api::{ClusterStatus, MemberState};
 
 use crate::observation::{MemberObservation, Observation, StorageState};
 
-/// States that share one timer. Otherwise a member that crashes during every repair would never be replaced.
+/// Transitions between these states do not reset `since`, so a member that crashes in every repair is still replaced.
 pub(crate) const FAILING_STATES: [MemberState; 3] =
     [MemberState::Unhealthy, MemberState::Corrupt, MemberState::Repairing];
 
@@ -15,7 +15,7 @@ pub(crate) const FAILING_STATES: [MemberState; 3] =
 pub(crate) struct Damage<'a> {
     /// `Corrupt` or `Repairing`.
     pub(crate) state: MemberState,
-    /// The member's own message.
+    /// The message that the member reported.
     pub(crate) message: &'a str,
 }
 
@@ -33,8 +33,8 @@ pub(crate) fn lacks_storage_report(member: &MemberObservation) -> bool {
     member.storage == StorageState::Unknown && member.probe.response().is_none()
 }
 
-/// Returns the damage that a member reports. A member is silent while it restarts for a repair, so its last report
-/// stays valid as long as its container is running.
+/// Returns the damage that a member reports. A member does not respond while it restarts for a repair, so its last
+/// report stays valid as long as its container is running.
 pub(crate) fn damage<'a>(
     observed: &'a Observation,
     member: &'a MemberObservation,

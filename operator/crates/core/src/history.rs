@@ -11,9 +11,9 @@ use crate::job::JobState;
 use crate::observation::HistoryReport;
 use crate::step::Context;
 
-/// How far the archive may lag, beyond its interval, before the condition reports it.
-const BEHIND_AFTER: Duration = Duration::from_secs(60);
-/// How long the condition reports a gap.
+/// How far the archive may lag, beyond its interval, before BackupHealthy becomes false.
+const MAX_LAG: Duration = Duration::from_secs(60);
+/// How long BackupHealthy stays false after a gap in the archive.
 const GAP_WARNING: Duration = Duration::from_secs(24 * 3600);
 const GAP_CAUSES: &str =
     "changes were compacted before they were archived, or the cluster was restored";
@@ -35,7 +35,7 @@ fn should_advance(context: &Context<'_>) -> bool {
 /// Whether a Pod reports that the archive is up to date.
 pub(crate) fn is_current(context: &Context<'_>) -> bool {
     let interval = context.spec.history.as_ref().and_then(|history| history.interval.parse());
-    let limit = BEHIND_AFTER + interval.unwrap_or_default();
+    let limit = MAX_LAG + interval.unwrap_or_default();
     best_report(context).is_some_and(|report| report.lag_seconds < limit.as_secs_f64())
 }
 
@@ -45,7 +45,7 @@ pub(crate) fn is_test_restore_due(context: &Context<'_>) -> bool {
     last.is_none_or(|last| context.has_elapsed(last.0, TEST_RESTORE_INTERVAL))
 }
 
-/// Returns the status, keeping the last figures while no Pod reports any. `None` if the spec has no `history`.
+/// Returns the status, keeping the last values while no Pod reports any. `None` if the spec has no `history`.
 pub(crate) fn status(context: &Context<'_>) -> Option<HistoryStatus> {
     context.spec.history.as_ref()?;
     // Kubernetes timestamps have a resolution of one second.
@@ -103,8 +103,8 @@ fn is_behind(context: &Context<'_>, status: &HistoryStatus) -> bool {
     let mut conditions = context.observed.previous.conditions.iter();
     let was_behind = conditions.any(|condition| condition.reason == reasons::HISTORY_BEHIND);
     match &status.unknown_since {
-        // A restarting Pod gets a minute to report again. An archive that was already behind stays so until then.
-        Some(since) => was_behind || context.has_elapsed(since.0, BEHIND_AFTER),
+        // A restarting Pod gets a minute to report again. An archive that was already behind gets no grace period.
+        Some(since) => was_behind || context.has_elapsed(since.0, MAX_LAG),
         None => should_advance(context) && !is_current(context),
     }
 }

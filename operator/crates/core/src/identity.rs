@@ -88,7 +88,7 @@ pub fn change_identity(
             identity.bad_template = None;
         }
         IdentityChange::BadTemplate(bad) => identity.bad_template = Some(bad.clone()),
-        // These two check their preconditions: a stale operator would otherwise discard the restored cluster.
+        // Both restore steps check preconditions, so that a stale decision cannot discard the restored cluster.
         IdentityChange::RestoreStarted(record) => {
             let before = identity.restore.as_ref().map(|record| record.cluster_id);
             if identity.cluster_id.or(before) == Some(record.cluster_id) {
@@ -121,7 +121,7 @@ pub fn change_identity(
     identity
 }
 
-/// Records the highest quota usage between an alarm and the end of its first compaction.
+/// Records the highest quota usage between a NOSPACE alarm and the end of the first compaction that follows.
 fn record_full_percent(identity: &mut Identity, observed: &Observation) {
     if identity.reclaim_started.is_none() {
         let highest = identity.full_percent.max(quota_used_percent(observed));

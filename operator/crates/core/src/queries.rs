@@ -15,10 +15,10 @@ use crate::observation::{
 use crate::quorum::removal_keeps_quorum;
 use crate::step::Context;
 
-/// A member with more unapplied entries than this cannot cover for one that is restarting.
+/// Rolling restarts wait while any member has more unapplied entries than this.
 const MAX_LAG_ENTRIES: u64 = 10_000;
-/// A voter with more unapplied entries than this is slow. That is more than a cluster writes between two probes of one
-/// pass, and etcd would send it a snapshot.
+/// A voter with more unapplied entries than this is slow. The limit exceeds what a cluster commits between the probes
+/// of one reconcile pass. At this lag, etcd would send the voter a snapshot.
 const SLOW_LAG_ENTRIES: u64 = 50_000;
 const _: () = assert!(SLOW_LAG_ENTRIES > MAX_LAG_ENTRIES);
 /// A member is slow if its status request, which needs no disk I/O, takes longer than this.
@@ -36,9 +36,9 @@ const START_FAILURE_REASONS: [&str; 8] = [
     "SignatureValidationFailed",
     "CreateContainerConfigError",
 ];
-/// How a corrupt member reports that it has given up repairing itself: see docs/self-healing.md.
+/// Text in the report of a corrupt member that has stopped trying to repair itself. See docs/self-healing.md.
 const DISK_KEEPS_FAILING: &str = "its disk keeps failing";
-/// A kubelet reports within seconds that it has a Pod, or that the Pod has ended.
+/// How long a kubelet may take to acknowledge a new or terminated Pod before its node is reported as unresponsive.
 const KUBELET_TIMEOUT: Duration = Duration::from_secs(30);
 /// The sliding window of the replacement rate limit.
 const REPLACEMENT_WINDOW: Duration = Duration::from_secs(3600);
@@ -86,8 +86,8 @@ pub(crate) fn may_remove(context: &Context<'_>, listed: &ListedMember) -> bool {
         && !damage_forbids_removal(context, listed)
 }
 
-/// Whether damage to another voter means that this member must stay. A member that is itself failing only waits for
-/// repairs that can still finish: otherwise two failing disks would block each other's replacement.
+/// Whether this member must stay because another voter is corrupt. If this member is failing too, it only stays while
+/// the other's repair can still finish: otherwise two failing disks would block each other's replacement.
 pub(crate) fn damage_forbids_removal(context: &Context<'_>, listed: &ListedMember) -> bool {
     let observed = context.observed;
     let is_intact_copy = member_of(observed, listed).is_some_and(|member| {
@@ -280,7 +280,7 @@ fn lag_entries(observed: &Observation, member: &MemberObservation) -> u64 {
     })
 }
 
-/// Whether the member is too far behind to cover for another one.
+/// Whether the member is too far behind for a rolling restart to proceed.
 pub(crate) fn is_lagging(observed: &Observation, member: &MemberObservation) -> bool {
     lag_entries(observed, member) > MAX_LAG_ENTRIES
 }
@@ -357,8 +357,8 @@ pub(crate) fn failure_reason(context: &Context<'_>, voter: &ListedMember) -> Opt
         return None;
     }
     let since = failing_since(context, member)?;
-    let is_old = context.has_elapsed(since, context.unhealthy_after());
-    is_old.then(|| format!("{name} has not served since {since}"))
+    let has_timed_out = context.has_elapsed(since, context.unhealthy_after());
+    has_timed_out.then(|| format!("{name} has been unhealthy since {since}"))
 }
 
 /// Returns when a member entered its last reported state, if that is one of `states`.
@@ -392,7 +392,7 @@ pub(crate) fn failing_since(
     Some(started_at.map_or(since, |at| at.max(since)))
 }
 
-/// Whether a learner has taken longer than `learnerStuckAfter`.
+/// Whether a learner has been starting or unhealthy for longer than `learnerStuckAfter`.
 pub(crate) fn is_stuck(context: &Context<'_>, member: &MemberObservation) -> bool {
     let limit = context.catch_up_timeout();
     let states = [MemberState::Starting, MemberState::Unhealthy];

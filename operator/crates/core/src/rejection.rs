@@ -13,7 +13,7 @@ pub(crate) fn rejection(spec: &ClusterSpec, observed: &Observation) -> Option<(S
     if let Some(message) = &observed.template_error {
         return reject(reasons::INVALID_OVERLAY, message.clone());
     }
-    // A spec that was rolled back to is known good.
+    // After a rollback, `spec` is the last known good spec and needs no further checks.
     if observed.rollback.is_some() {
         return None;
     }
@@ -79,8 +79,8 @@ fn bootstrap_backup_error(spec: &ClusterSpec, observed: &Observation) -> Option<
     }
 }
 
-/// Returns an error if `bootstrap.restore` was removed before the seed had its data: it would restart empty. The seed
-/// keeps restoring meanwhile, and the spec is accepted once it responds.
+/// Returns an error if `bootstrap.restore` was removed before the restore finished, since the seed would restart empty.
+/// The restore continues, and the spec is accepted once the seed responds.
 fn unfinished_restore_error(spec: &ClusterSpec, observed: &Observation) -> Option<String> {
     let identity = observed.identity.as_ref()?;
     let backup = identity.restored.as_ref().filter(|backup| !backup.is_empty())?;
@@ -92,7 +92,7 @@ fn unfinished_restore_error(spec: &ClusterSpec, observed: &Observation) -> Optio
     (spec.bootstrap.restore.is_none() && identity.restore.is_none() && !has_data).then(|| {
         format!(
             "bootstrap.restore was removed before {backup} was restored. Wait for the restore, or recreate this object \
-             with it. To start empty, delete this object, the ConfigMap {} and the volumes",
+             with bootstrap.restore. To start empty, delete this object, the ConfigMap {} and the volumes",
             names::identity(&observed.cluster)
         )
     })

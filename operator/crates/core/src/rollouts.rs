@@ -18,7 +18,6 @@ const ROLLOUT_DELAY: SignedDuration = SignedDuration::from_secs(60);
 /// The clusters that hold one of a limited number of rollout slots.
 #[derive(Debug)]
 pub struct Rollouts {
-    /// 0 means unlimited.
     max_clusters: usize,
     first_pass: Option<Timestamp>,
     clusters: BTreeSet<ClusterName>,

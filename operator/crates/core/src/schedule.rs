@@ -79,7 +79,7 @@ mod tests {
     #[test]
     fn schedule_follows_daylight_saving_time() {
         let schedule = Schedule::parse("30 2 * * *", "Europe/Berlin").unwrap();
-        // Summer: 02:30 there is 00:30 UTC; winter: 01:30 UTC.
+        // Summer: 02:30 in Berlin is 00:30 UTC; winter: 01:30 UTC.
         assert_eq!(
             schedule.next_after(time("2026-07-01T12:00:00Z")),
             Some(time("2026-07-02T00:30:00Z"))
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn a_window_is_open_from_its_schedule_for_its_duration() {
+    fn window_opens_on_schedule_and_closes_after_its_duration() {
         let window = Some(MaintenanceWindow {
             schedule: "0 2 * * *".into(),
             duration: "2h".into(),

@@ -27,7 +27,7 @@ use crate::version::Version;
 const MAX_EXPIRY_WARNING: Duration = Duration::from_secs(7 * 86400);
 /// Quota usage at which the status warns.
 const QUOTA_NEAR_PERCENT: i64 = 90;
-/// How late a backup may be before the condition reports it.
+/// How late a backup may be before BackupHealthy becomes false.
 const BACKUP_GRACE_HOURS: i64 = 1;
 
 pub(crate) fn status(context: &Context<'_>, why: &Explanation) -> ClusterStatus {
@@ -284,14 +284,14 @@ fn all_conditions(
 /// Summarizes the other conditions. Backups and member spread are excluded: they must not fail a deployment.
 fn readiness(context: &Context<'_>, status: &ClusterStatus, all: &[Condition]) -> Readiness {
     let (spec, observed) = (context.spec, context.observed);
-    let unless_true = |kind: &str| all.iter().find(|c| c.type_ == kind && c.status != "True");
+    let not_true = |kind: &str| all.iter().find(|c| c.type_ == kind && c.status != "True");
     let with_reason = |reason: &str| all.iter().find(|c| c.reason == reason);
     let waiting = |cause: &Condition| Readiness::reconciling(&cause.reason, &cause.message);
-    if let Some(cause) = unless_true(conditions::ACCEPTED) {
+    if let Some(cause) = not_true(conditions::ACCEPTED) {
         match cause.reason.as_str() {
             // The cluster still matches its spec, and the user could not fix this anyway.
             reasons::OPERATOR_ROLLED_BACK => {}
-            // The same deployment may still create these.
+            // The same Helm release may still create the Secret or install cert-manager.
             reasons::SECRET_NOT_FOUND | reasons::CERT_MANAGER_MISSING => return waiting(cause),
             _ => return Readiness::stalled(&cause.reason, &cause.message),
         }
@@ -316,9 +316,9 @@ fn readiness(context: &Context<'_>, status: &ClusterStatus, all: &[Condition]) -
     {
         return Readiness::reconciling(&operation.operation, &operation.step);
     }
-    let cause = unless_true(conditions::AVAILABLE)
+    let cause = not_true(conditions::AVAILABLE)
         .or_else(|| [reasons::NOSPACE, reasons::CORRUPT].into_iter().find_map(with_reason))
-        .or_else(|| unless_true(conditions::ALL_MEMBERS_READY));
+        .or_else(|| not_true(conditions::ALL_MEMBERS_READY));
     if let Some(cause) = cause {
         return waiting(cause);
     }
@@ -326,7 +326,7 @@ fn readiness(context: &Context<'_>, status: &ClusterStatus, all: &[Condition]) -
         let message = format!("updating {}", observed.stale_objects.join(", "));
         return Readiness::reconciling(reasons::UPDATING, message);
     }
-    let outdated = unless_true(conditions::ALL_MEMBERS_UPDATED);
+    let outdated = not_true(conditions::ALL_MEMBERS_UPDATED);
     // Between the rolling restarts that enable TLS, all members are briefly up to date.
     let is_enabling_tls = matches!(spec.tls.peer.mode, TlsMode::Allowed | TlsMode::Preferred);
     if (outdated.is_some() && !is_operator_upgrade_rollout(observed)) || is_enabling_tls {
@@ -343,7 +343,7 @@ fn readiness(context: &Context<'_>, status: &ClusterStatus, all: &[Condition]) -
 
 fn members_spread(context: &Context<'_>) -> ConditionDraft {
     if context.spec.scheduling.spread == Spread::Off || context.spec.replicas == 1 {
-        return ConditionDraft::new(true, reasons::DISABLED, "members are not spread");
+        return ConditionDraft::new(true, reasons::DISABLED, "spreading is disabled");
     }
     match domains_with_quorum(context).first() {
         Some(Domain { key: HOSTNAME, value, .. }) => ConditionDraft::new(
@@ -357,7 +357,7 @@ fn members_spread(context: &Context<'_>) -> ConditionDraft {
             format!("a quorum runs in {key}={value}"),
         ),
         None => {
-            ConditionDraft::as_expected("no quorum shares a node, or a zone if there are several")
+            ConditionDraft::as_expected("no node, nor one of several zones, hosts a quorum")
         }
     }
 }
@@ -522,7 +522,7 @@ fn with_message(member: &MemberStatus) -> String {
     }
 }
 
-/// Returns the reason for the most severe damage to any member, if there is any.
+/// Returns the condition reason if any member is corrupt or repairing. Corrupt takes precedence.
 fn worst_damage(status: &ClusterStatus) -> Option<&'static str> {
     let is_present = |state: &MemberState| status.members.iter().any(|m| m.state == *state);
     [MemberState::Corrupt, MemberState::Repairing]
@@ -560,7 +560,7 @@ fn all_members_updated(context: &Context<'_>) -> ConditionDraft {
     if outdated.is_empty() {
         ConditionDraft::as_expected("every member is running the desired template")
     } else {
-        let mut message = format!("older templates: {}", outdated.join(", "));
+        let mut message = format!("outdated members: {}", outdated.join(", "));
         if is_rollout_deferred(context.observed) {
             message = format!("{message}; {ROLLOUT_DEFERRED_TEXT}");
         }
@@ -711,7 +711,7 @@ fn certificates_ready(context: &Context<'_>) -> ConditionDraft {
                 format!("a certificate expires at {end}"),
             )
         }
-        Some(end) => ConditionDraft::as_expected(format!("the first certificate expires at {end}")),
+        Some(end) => ConditionDraft::as_expected(format!("the next certificate expires at {end}")),
         None => ConditionDraft::as_expected("the certificates are valid"),
     }
 }

@@ -41,7 +41,7 @@ pub struct Decision {
 pub(crate) struct Context<'a> {
     pub(crate) spec: &'a ClusterSpec,
     pub(crate) observed: &'a Observation,
-    /// Empty until the cluster has an identity. Rules after `bootstrap_cluster` only run once it does.
+    /// Empty until the cluster has an identity. Rules after `bootstrap_cluster` can rely on it.
     pub(crate) identity: &'a Identity,
     pub(crate) now: Timestamp,
     pub(crate) health: ClusterHealth,
@@ -98,7 +98,7 @@ pub(crate) enum Part {
     Space,
     /// Jobs that access the cluster as ordinary clients.
     Jobs,
-    /// Nothing, so no other rule has to wait.
+    /// No part of the cluster: a hold with this scope blocks no changes.
     Nothing,
 }
 

@@ -65,7 +65,7 @@ pub fn may_change_users(spec: &ClusterSpec, observed: &Observation) -> bool {
         && !is_paused
 }
 
-/// Returns the reason and message why a user cannot be reconciled yet. `None` if it is up to date, or will be after
+/// Returns a reason and message if a user cannot be reconciled yet. `None` if it is up to date, or will be after
 /// the cluster's next reconcile.
 pub fn user_wait_reason(
     user: &MetaStoreUser,
@@ -95,7 +95,7 @@ pub fn user_wait_reason(
     Some((reasons::UNKNOWN, message))
 }
 
-/// Returns a user's status. An error is a reason and a message; with `ReconcileFailed`, the user may still exist.
+/// Returns a user's status. A failed `outcome` holds a condition reason and message.
 pub fn user_status(
     user: &MetaStoreUser,
     outcome: Result<&AppliedPassword, (&str, String)>,
@@ -155,15 +155,15 @@ fn change_permissions(
 ) {
     let mut ranges: BTreeMap<&KeyRange, Access> = BTreeMap::new();
     for (range, access) in desired {
-        let all = ranges.entry(range).or_insert(*access);
-        *all = all.with(*access);
+        let merged = ranges.entry(range).or_insert(*access);
+        *merged = merged.with(*access);
     }
     for (range, access) in &ranges {
         let same: Vec<_> = current.iter().filter(|(known, _)| known == *range).collect();
         if matches!(same.as_slice(), [(_, known)] if known == access) {
             continue;
         }
-        // A new grant only replaces the first permission for a key. Others must be revoked first, and briefly lapse.
+        // A grant only overwrites the first permission with the same key. Any other must be revoked and regranted.
         let first = current.iter().find(|((key, _), _)| *key == range.0);
         let is_replaced = same.len() == 1 && first.is_some_and(|(known, _)| known == *range);
         if !same.is_empty() && !is_replaced {

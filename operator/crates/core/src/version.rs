@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_next_minor_version_is_reachable() {
+    fn upgrades_cannot_skip_a_minor_version() {
         let is_allowed = |from: &str, to: &str, allow_downgrade| {
             is_version_change_allowed(
                 Version::parse(from).unwrap(),

@@ -21,9 +21,7 @@ use serde_json::json;
 
 /// The most steps that a backup may take, whatever happens to its Jobs.
 const MAX_STEPS: usize = 60;
-/// The number of random runs per test.
 const RUNS: u64 = 500;
-/// The TTL of a finished Job.
 const HOUR: SignedDuration = SignedDuration::from_hours(1);
 
 fn spec() -> BackupSpec {
@@ -124,13 +122,13 @@ fn every_backup_finishes_and_is_deleted_on_expiry() {
             is_deleted: false,
             now: now(),
         };
-        let is_over = |world: &World| {
+        let is_finished = |world: &World| {
             matches!(world.observed.status.phase, JobPhase::Succeeded | JobPhase::Failed)
         };
         for _ in 0..MAX_STEPS {
             world.step(&mut random);
         }
-        assert!(is_over(&world), "seed {seed}: {:?}", world.observed.status);
+        assert!(is_finished(&world), "seed {seed}: {:?}", world.observed.status);
         world.observed.is_expired = true;
         for _ in 0..MAX_STEPS {
             if !world.is_deleted {
@@ -277,7 +275,7 @@ fn run_now_waits_for_the_running_backup_and_runs_once() {
     let mut observed = ScheduleObservation {
         name: "nightly".into(),
         created_at: Some(now()),
-        run_now: Some("please".into()),
+        run_now: Some("run-1".into()),
         backups: vec![scheduled("nightly-1", JobPhase::Running, None)],
         ..ScheduleObservation::default()
     };
@@ -291,12 +289,12 @@ fn run_now_waits_for_the_running_backup_and_runs_once() {
     observed.backups[0].phase = JobPhase::Succeeded;
     let triggered = decide_schedule(&schedule(), &observed, later);
     let (name, trigger) = triggered.new_backup.unwrap();
-    assert_eq!(trigger.as_deref(), Some("please"));
+    assert_eq!(trigger.as_deref(), Some("run-1"));
     // The backup was created, but the status update was lost.
-    observed.backups.push(scheduled(&name, JobPhase::Pending, Some("please")));
+    observed.backups.push(scheduled(&name, JobPhase::Pending, Some("run-1")));
     let again = decide_schedule(&schedule(), &observed, later);
     assert_eq!(again.new_backup, None);
-    assert_eq!(again.status.last_run_now.as_deref(), Some("please"));
+    assert_eq!(again.status.last_run_now.as_deref(), Some("run-1"));
 }
 
 #[test]

@@ -350,10 +350,10 @@ fn stale_restore_step_is_a_no_op() {
         is_clearing: true,
     };
     let restored = observed.identity.clone().unwrap();
-    for late in
+    for stale in
         [IdentityChange::Rebootstrap("m9".into()), IdentityChange::RestoreStarted(Box::new(record))]
     {
-        let changed = change_identity(restored.clone(), &late, &observed, now());
+        let changed = change_identity(restored.clone(), &stale, &observed, now());
         assert_eq!(changed, restored);
     }
 }
@@ -483,7 +483,7 @@ fn members_are_left_alone_while_the_operator_is_partitioned() {
     let decision = decide(&spec, &observed, now());
     assert!(is_wait(&decision));
     assert_eq!(condition_of(&decision, "Available"), ("Unknown".into(), "Unreachable".into()));
-    // Nor does it restart a member that has an old template and appears to be down.
+    // Nor does the operator restart a member that has an old template and appears to be down.
     fail(&mut observed, 3);
     let member = &mut observed.members[2];
     member.template_hash = "old".into();
@@ -539,7 +539,7 @@ fn members_are_started_to_recover_a_lost_identity() {
         let start = StartMode::Run;
         let name = name.to_owned();
         assert_eq!(decide(&spec, &observed, now()).action, Action::CreateMember { name, start });
-        // Without a quorum it does not respond.
+        // Without a quorum, the member does not respond.
         observed.orphan_claims.remove(0);
         observed.members.push(members.remove(0));
         let id = observed.members.len();
@@ -680,7 +680,7 @@ fn quorum_recovery_requires_consent_with_the_cluster_id() {
         observed.members[id - 1].pod = None;
         observed.members[id - 1].probe = Probe::Skipped;
     }
-    // Without a quorum its pod is not ready either.
+    // Without a quorum, the survivor's Pod is not ready either.
     fail(&mut observed, 1);
     assert_eq!(
         decide(&spec, &observed, now()).action,
@@ -852,7 +852,7 @@ fn corrupt_member_is_fenced_and_replaced() {
     );
 }
 
-/// A cluster that has cut over from this one raises such an alarm to block writes here.
+/// At cutover, a live migration raises this alarm in its source cluster to block writes.
 #[test]
 fn alarm_for_an_unknown_member_is_not_disarmed() {
     let (spec, mut observed) = healthy(3);
@@ -944,7 +944,7 @@ fn status_reports_a_rollout_deferred_for_other_clusters() {
 
 /// An autoscaler takes minutes to provision a node.
 #[test]
-fn unschedulable_pod_gets_longer_before_rollback() {
+fn unschedulable_pod_has_a_longer_rollback_timeout() {
     let reason = "0/3 nodes are available: 3 Insufficient memory.";
     for (seconds, is_abandoned) in [(180, false), (599, false), (601, true)] {
         let (spec, mut observed) = with_new_template(reason, seconds);
@@ -1241,17 +1241,17 @@ fn stale_peer_url_is_updated_only_while_all_members_are_healthy() {
 
 #[test]
 fn external_changes_to_a_member_are_reverted() {
-    // Its ConfigMap is missing, with or without a quorum.
+    // The member's ConfigMap is missing, with or without a quorum.
     let (spec, mut observed) = healthy(3);
     observed.members[1].has_config_drift = true;
-    let written =
+    let rewrite =
         Action::SetStartMode { name: "m2".into(), start: StartMode::Run, member_id: Some(2) };
-    assert_eq!(decide(&spec, &observed, now()).action, written);
+    assert_eq!(decide(&spec, &observed, now()).action, rewrite);
     fail(&mut observed, 2);
     fail(&mut observed, 3);
     observed.list = None;
-    assert_eq!(decide(&spec, &observed, now()).action, written);
-    // Its StatefulSet has been scaled.
+    assert_eq!(decide(&spec, &observed, now()).action, rewrite);
+    // The member's StatefulSet has been scaled.
     for (is_fenced, found, desired) in [(false, 0, 1), (false, 2, 1), (true, 1, 0)] {
         let (spec, mut observed) = healthy(3);
         observed.members[1].is_fenced = is_fenced;
@@ -1283,7 +1283,7 @@ fn config_of_a_removed_member_is_not_recreated() {
 }
 
 #[test]
-fn a_volume_grows_before_members_restart() {
+fn volume_expansion_precedes_restarts() {
     let (spec, mut observed) = healthy(3);
     observed.desired_storage_bytes = 20 << 30;
     observed.desired_template_hash = "other".into();
@@ -1512,21 +1512,20 @@ fn member_that_has_started_never_rejoins() {
         observed.list.as_mut().unwrap()[2].is_learner = true;
         (spec, observed)
     };
-    // It responds.
     let (spec, mut observed) = joining();
     assert_eq!(decide(&spec, &observed, now()).action, run_only);
-    // It responds, but there is no quorum to list members. It could lose its volume before the quorum returns.
+    // The member responds, but there is no quorum to list members. It could lose its volume before the quorum returns.
     observed.list = None;
     assert_eq!(decide(&spec, &observed, now()).action, run_only);
-    // It responds, and its name is not in the list yet.
+    // The member responds, and its name is not in the list yet.
     let (spec, mut observed) = joining();
     observed.list.as_mut().unwrap()[2].name = String::new();
     assert_eq!(decide(&spec, &observed, now()).action, run_only);
-    // It does not respond and may never again, but the member list has its name.
+    // The member is unresponsive, but the member list has its name.
     let (spec, mut observed) = joining();
     fail(&mut observed, 3);
     assert_eq!(decide(&spec, &observed, now()).action, run_only);
-    // It has never started.
+    // The member has never started.
     observed.list.as_mut().unwrap()[2].name = String::new();
     assert_ne!(decide(&spec, &observed, now()).action, run_only);
 }
@@ -1588,7 +1587,7 @@ fn new_member_is_removed_when_the_scale_out_is_reverted() {
     }
 }
 
-/// A ResourceQuota rejects its StatefulSet.
+/// A ResourceQuota rejects the new member's StatefulSet.
 #[test]
 fn uncreatable_member_is_removed_when_it_blocks_other_changes() {
     let (mut spec, mut observed) = with_new_member(false, None);
@@ -1608,7 +1607,7 @@ fn uncreatable_member_is_removed_when_it_blocks_other_changes() {
 
 #[test]
 fn new_member_is_kept_while_its_node_may_recover() {
-    // Its Pod is within its grace period, has been unattended for only a minute, or was picked up by its node.
+    // The kubelet's deadline is still ahead, passed only a minute ago, or does not apply.
     let ahead = now().checked_add(Duration::from_secs(30)).unwrap();
     for node_unresponsive_since in [Some(ahead), Some(ago(60)), None] {
         for has_started in [false, true] {
@@ -1883,7 +1882,7 @@ fn with_learner(members: u64) -> (ClusterSpec, Observation) {
 }
 
 #[test]
-fn a_full_learner_is_not_defragmented_and_does_not_stop_writes() {
+fn full_learner_does_not_block_writes() {
     let (spec, mut observed) = with_learner(3);
     let alarm = Alarm { member_id: 3, kind: AlarmKind::Nospace };
     observed.alarms = vec![alarm];

@@ -29,7 +29,7 @@ use crate::pod::{PodAccess, container_security, pod_metadata, pod_security, pull
 #[error("spec.podOverlay is not a valid Pod template: {0}")]
 pub struct InvalidOverlay(serde_json::Error);
 
-/// The server normally exits much sooner. A leader first transfers its leadership.
+/// Time for a leadership transfer and a clean shutdown. The server normally exits much sooner.
 const TERMINATION_GRACE_SECONDS: i64 = 60;
 
 /// The largest affinity weight that Kubernetes accepts.
@@ -40,7 +40,7 @@ const MAX_AFFINITY_WEIGHT: i32 = 100;
 pub struct SeedRestore {
     /// Location of the backup.
     pub source: RestoreSource,
-    /// Added to every revision.
+    /// The amount to add to the restored revision, as with `etcdutl snapshot restore --bump-revision`.
     pub bump_revision: i64,
     /// Lower bound for the revision after the restore.
     pub min_revision: i64,
@@ -184,7 +184,7 @@ fn pod_spec(cluster: &Cluster<'_>, member: &str) -> PodSpec {
             [("mirror-tls", tls, MIRROR_TLS_DIR), ("mirror-root", root, MIRROR_ROOT_DIR)]
         {
             let Some(secret) = secret else { continue };
-            // Optional, since it is not needed after the cutover and may be deleted along with the old cluster.
+            // The Secret is optional: it is unused after the cutover and may be deleted along with the old cluster.
             volumes.push(secret_volume(name, &secret, true));
             mounts.push(read_only_mount(name, dir));
         }
@@ -205,7 +205,7 @@ fn pod_spec(cluster: &Cluster<'_>, member: &str) -> PodSpec {
         tolerations: non_empty(&scheduling.tolerations),
         ..Default::default()
     };
-    spread(cluster, &mut pod);
+    add_spread_rules(cluster, &mut pod);
     pod
 }
 
@@ -234,13 +234,13 @@ fn server_container(cluster: &Cluster<'_>, mounts: Vec<VolumeMount>) -> Containe
             container_port("peer", names::PEER_PORT),
             container_port("metrics", names::METRICS_PORT),
         ]),
-        // Replaying a large log or installing a snapshot can be slow, so allow 12 hours.
+        // Replaying a large WAL or installing a snapshot can be slow, so allow 12 hours.
         startup_probe: Some(probe("/livez", 2, 21_600)),
         liveness_probe: Some(probe("/livez", 10, 6)),
         // Ready means that the member can serve linearizable reads.
         readiness_probe: Some(probe("/readyz", 5, 2)),
         security_context: Some(container_security()),
-        // This puts the reason for an exit into the Pod's status, and from there into the cluster's.
+        // Puts the reason for a crash into the Pod status, which the operator copies to the cluster status.
         termination_message_policy: Some("FallbackToLogsOnError".into()),
         volume_mounts: Some(mounts),
         resources: spec.resources.clone(),
@@ -248,7 +248,7 @@ fn server_container(cluster: &Cluster<'_>, mounts: Vec<VolumeMount>) -> Containe
     }
 }
 
-fn spread(cluster: &Cluster<'_>, pod: &mut PodSpec) {
+fn add_spread_rules(cluster: &Cluster<'_>, pod: &mut PodSpec) {
     let scheduling = &cluster.spec.scheduling;
     match scheduling.spread {
         Spread::Off => {}
@@ -311,7 +311,7 @@ fn add_restore(cluster: &Cluster<'_>, member: &str, restore: &SeedRestore, pod: 
         access.settings["ownBackups"] = json!(format!("{}/{}", cluster.namespace, cluster.name));
     }
     access.add_settings_variable();
-    let PodAccess { mut env_vars, environment, mut mounts, volumes, .. } = access;
+    let PodAccess { mut env_vars, env_from, mut mounts, volumes, .. } = access;
     if cluster.spec.auth.enabled {
         env_vars.push(cluster.root_password_variable());
     }
@@ -323,10 +323,10 @@ fn add_restore(cluster: &Cluster<'_>, member: &str, restore: &SeedRestore, pod: 
         command: strings(["metastore-operator"]),
         args: strings(["agent", "restore"]),
         env: Some(env_vars),
-        env_from: Some(environment),
+        env_from: Some(env_from),
         security_context: Some(container_security()),
         volume_mounts: Some(mounts),
-        // A ResourceQuota rejects a Pod if any of its containers lacks resources.
+        // A ResourceQuota rejects a Pod if any of its containers has no requests or limits.
         resources: jobs.resources,
         ..Default::default()
     };

@@ -19,7 +19,7 @@ pub(crate) fn pod_monitors(cluster: &Cluster<'_>) -> Vec<Value> {
     let job = format!("metastore-etcd/{namespace}/{name}");
     let mut monitors = vec![pod_monitor(cluster, name, cluster.selector(), &job)];
     if cluster.spec.history.is_some() {
-        // Use a fixed job name: if a cluster were named "etcd", those alerts would mistake archivers for members.
+        // Use a fixed job name: if a cluster were named "etcd", etcd's alerts would mistake archivers for members.
         let selector = cluster.archiver_selector();
         monitors.push(pod_monitor(cluster, &names::history(name), selector, "metastore-archiver"));
     }

@@ -94,7 +94,7 @@ pub(crate) fn read_only_mount(name: &str, path: &str) -> VolumeMount {
     VolumeMount { read_only: Some(true), ..mount(name, path) }
 }
 
-/// A volume without a source.
+/// Base value for struct update syntax. The caller sets the volume source.
 pub(crate) fn volume(name: &str) -> Volume {
     Volume { name: name.to_owned(), ..Default::default() }
 }
@@ -118,7 +118,7 @@ pub(crate) fn secret_volume(name: &str, secret: &str, is_optional: bool) -> Volu
     Volume { secret: Some(source), ..volume(name) }
 }
 
-/// The resources of a volume claim of this size.
+/// Builds a PVC's storage request.
 pub fn storage_request(size: &QuantityText) -> VolumeResourceRequirements {
     let requests = BTreeMap::from([("storage".to_owned(), Quantity(size.0.clone()))]);
     VolumeResourceRequirements { requests: Some(requests), limits: None }

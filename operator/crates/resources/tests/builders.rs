@@ -203,11 +203,11 @@ fn permissive_member_serves_plaintext_and_tls_on_one_port() {
         assert!(file.contains("client-transport-security"), "{file}");
         assert_eq!(cluster.client_url("a"), "https://a-0.prod-peer.data.svc:2379");
         let set = stateful_set(cluster, "a", "running", 1, None).unwrap();
-        assert!(pretty(&set).contains("prod-server-tls"), "it is mounted");
+        assert!(pretty(&set).contains("prod-server-tls"), "the TLS Secret is not mounted");
     });
 }
 
-/// The two intermediate modes have the same template hash, so switching between them restarts no member.
+/// Allowed and Preferred have the same template hash, so switching between them restarts no member.
 #[test]
 fn members_accept_plaintext_and_tls_during_peer_tls_migration() {
     let with_mode = |mode: &str| {
@@ -272,7 +272,7 @@ fn backup_jobs() {
     insta::assert_snapshot!(text);
 }
 
-/// A verified backup must be restorable, so object stores, quotas, policies and meshes must see no difference.
+/// Verification only proves that a restore will work if both Pods have the same identity, resources and metadata.
 #[test]
 fn restore_pod_matches_the_backup_and_verify_jobs() {
     let store = BackupStore::default();
@@ -418,7 +418,7 @@ fn pods_omit_user_ids_when_the_platform_assigns_them() {
     assert!(text.contains("runAsNonRoot"));
 }
 
-/// These are the settings that the guide recommends for Istio with strict mTLS.
+/// These are the settings that the operator guide recommends for Istio with strict mTLS.
 #[test]
 fn pod_annotations_can_disable_sidecar_injection() {
     let annotation = "sidecar.istio.io/inject";
@@ -498,7 +498,7 @@ fn memory_budget_defaults_to_the_container_limit() {
 }
 
 #[test]
-fn a_quota_fits_the_smallest_volume() {
+fn default_quota_is_a_fifth_of_the_smallest_volume() {
     const GIBIBYTE: u64 = 1 << 30;
     let quota = |quota: Option<&str>, smallest: Option<u64>| {
         let spec = spec(json!({"storage": {"size": "50Gi"}, "config": {"quota": quota}}));
@@ -525,13 +525,13 @@ fn a_quota_fits_the_smallest_volume() {
 #[test]
 fn members_can_be_rendered_from_a_recorded_template() {
     let spec = secure_spec();
-    let make = |cluster: &Cluster<'_>| {
+    let render = |cluster: &Cluster<'_>| {
         let set = stateful_set(cluster, "prod-abcde", "running", 1, None).unwrap();
         let map = config_map(cluster, "prod-abcde", &MemberStart::Run);
         (template_hash(cluster).unwrap(), set, map)
     };
     let (text, before) =
-        with_cluster(&spec, |cluster| (member_template(cluster).unwrap(), make(cluster)));
+        with_cluster(&spec, |cluster| (member_template(cluster).unwrap(), render(cluster)));
     let newer = Platform {
         server_repository: "nowhere/metastore".into(),
         assigns_user_ids: true,
@@ -539,9 +539,9 @@ fn members_can_be_rendered_from_a_recorded_template() {
     };
     with_cluster(&spec, |cluster| {
         let mut cluster = Cluster { platform: &newer, ..cluster.clone() };
-        assert_ne!(make(&cluster), before);
+        assert_ne!(render(&cluster), before);
         cluster.good_template = Some(&text);
-        assert_eq!(make(&cluster), before);
+        assert_eq!(render(&cluster), before);
     });
 }
 
@@ -615,7 +615,7 @@ fn each_store_type_maps_to_an_archive_location() {
 }
 
 #[test]
-fn archiver_restarts_no_member_hibernates_and_is_removed_with_its_field() {
+fn archiver_lifecycle_follows_the_spec_without_member_restarts() {
     let without = spec(json!({"hibernated": true}));
     let archived = with_history(without.clone(), json!({"gcs": {"bucket": "b"}}));
     assert_eq!(
@@ -660,7 +660,7 @@ fn metrics_port_is_open_unless_the_spec_restricts_it() {
 }
 
 #[test]
-fn only_members_match_etcd_alerts_and_all_monitors_have_prometheus_labels() {
+fn pod_monitors_have_the_expected_job_names_and_labels() {
     let spec = spec(json!({"monitoring": {"labels": {"team": "shop"}}}));
     let spec = with_history(spec, json!({"gcs": {"bucket": "b"}}));
     let pod_monitor_labels = string_map([("release", "stack"), ("team", "platform")]);

@@ -139,8 +139,7 @@ impl Services {
     }
 }
 
-/// A write response up to this size is sent even if the client is at its limit. The stream itself uses about as much
-/// memory.
+/// Write responses up to this size may exceed the client's byte limit. An HTTP/2 stream uses about as much memory.
 const SMALL_RESPONSE_BYTES: usize = 4096;
 
 /// A unary call in flight.
@@ -152,7 +151,7 @@ pub struct Call {
     pub headers: HeaderMap,
     /// Request extensions: the client's address and certificate.
     pub extensions: Extensions,
-    /// The share of the list budget that the response holds until it has been sent.
+    /// Memory reserved for a large range response, held until the response has been sent.
     pub list_reservation: Mutex<Option<ListReservation>>,
     counted: CountedCall,
     rpc: &'static Rpc,
@@ -212,7 +211,6 @@ impl Call {
         // As in grpc-go, an undecodable request is not counted as a call.
         let mut counted = CountedCall::start(rpc, &parts.headers);
         counted.received(1, message.len());
-        // Credentials are only read while authentication is on.
         let credentials = if services.keyspace().auth().is_enabled() {
             credentials(&parts.headers, &extensions)
         } else {
@@ -259,14 +257,14 @@ impl Call {
         self.services.keyspace()
     }
 
-    /// The caller's address. `None`: a client on a Unix socket, or this process itself.
+    /// The caller's address, or `None` for Unix sockets and in-process calls.
     pub fn remote(&self) -> Option<SocketAddr> {
         self.remote
     }
 
     /// Runs the handler, inside the call's span if there is one.
-    pub async fn run<F: Future>(&self, response: F) -> F::Output {
-        self.counted.run(response).await
+    pub async fn run<F: Future>(&self, handler: F) -> F::Output {
+        self.counted.run(handler).await
     }
 
     /// Responds to the client.
@@ -301,7 +299,7 @@ impl Call {
         }
     }
 
-    /// Swaps the request's byte reservation for one that covers the response. `None`: the response is not counted.
+    /// Swaps the request's byte reservation for one that covers the response. Returns `None` if no limit applies.
     fn reserve_response(&mut self, bytes: usize) -> Result<Option<Reservation>, Status> {
         let Some(reservation) = self.reservation.take() else {
             return Ok(None);
@@ -424,7 +422,7 @@ where
     with_reservation(response, reservation)
 }
 
-/// Counts a stream against the client's limit. `None`: the client has no limit.
+/// Counts a stream against the client's limit. Returns `None` if limits are disabled.
 ///
 /// # Errors
 /// `too many requests` if the client is at its limit.

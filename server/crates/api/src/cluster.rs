@@ -69,7 +69,7 @@ pub async fn list(
     call.keyspace().check_identified(&call.credentials).await?;
     Ok(MemberListResponse {
         header: header(call),
-        members: to_members(call.member().directory.list()),
+        members: to_members(call.member().member_list.list()),
     })
 }
 

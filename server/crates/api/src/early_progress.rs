@@ -1,10 +1,10 @@
 //! Sends watch progress notifications to a kube-apiserver before it requests them.
 //!
 //! The API server serves consistent lists from its watch cache. It reads the current revision with a get on the
-//! watched prefix, then waits for its watch to reach that revision. If nothing changes under the prefix, that takes a
-//! progress notification, which it requests up to 100 ms later. We send one right after the get.
+//! watched prefix, then waits for its watch to reach that revision. If nothing changes under the prefix, it needs a
+//! progress notification, which it only requests up to 100 ms later. We send one right after the get.
 //!
-//! Since Kubernetes 1.38 it also waits for its cache after a failed transaction, so we send one then too.
+//! Since Kubernetes 1.38, the API server also waits for its cache after a failed transaction, so we send one then too.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;

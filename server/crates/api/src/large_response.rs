@@ -1,6 +1,6 @@
-//! Encodes large lists in chunks, as the client reads them.
+//! Encodes large range responses in chunks, as the client reads them.
 //!
-//! Encoding one at once would double its memory, and block the other clients of its thread during the copy.
+//! Encoding such a response in one piece would double its memory use and block the runtime thread during the copy.
 
 use std::any::Any;
 use std::iter;
@@ -13,13 +13,13 @@ use metastore_grpc::{ResponseBody, call};
 use metastore_proto::etcdserverpb::RangeResponse;
 use prost::{Message, encoding};
 
-/// Smaller responses are encoded at once.
+/// Smaller responses are encoded in one piece.
 const LARGE_BYTES: usize = 256 << 10;
 const CHUNK_BYTES: usize = 64 << 10;
 /// The field number of `RangeResponse.kvs`.
 const KVS_TAG: u32 = 2;
 
-/// The response to a successful call, whose message has this `length`. Holds `guard` until the client has read it.
+/// Builds a success response. `length` is the encoded size of `message`. `guard` is held until the response is sent.
 pub(crate) fn success(
     mut message: impl Message + 'static,
     length: usize,

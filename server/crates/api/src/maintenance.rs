@@ -37,7 +37,7 @@ pub async fn alarm(call: &Call, request: AlarmRequest) -> Result<AlarmResponse, 
     let keyspace = call.keyspace();
     let alarms = if request.action() == AlarmAction::Get {
         keyspace.check_identified(&call.credentials).await?;
-        keyspace.handle_alarm(request).await?
+        keyspace.list_alarms(request).await?
     } else {
         keyspace.check_admin(&call.credentials).await?;
         keyspace.propose(request, &Credentials::None).await?
@@ -59,7 +59,7 @@ pub async fn defragment(
     call: &Call,
     request: DefragmentRequest,
 ) -> Result<DefragmentResponse, Status> {
-    // Spawned so that it continues if the client disconnects.
+    // Spawned so that defragmentation continues if the client disconnects.
     let member = Arc::clone(call.member());
     let work =
         tokio::spawn(async move { member.defragment_member(MemberId(request.member)).await });
@@ -68,7 +68,7 @@ pub async fn defragment(
         tracing::warn!(%error, "failed to defragment");
         return Err(error.into());
     }
-    // etcd leaves the header out here.
+    // etcd omits the header in this response.
     Ok(DefragmentResponse { header: None })
 }
 
@@ -110,7 +110,7 @@ pub async fn snapshot(
     let id = call.member().replication.member_id;
     event(Level::Info, format!("A client is downloading a snapshot from {id:x}"));
     let engine = call.keyspace().reader().engine();
-    let version = call.member().directory.current().snapshot_storage_version();
+    let version = call.member().member_list.current().snapshot_storage_version();
     Ok(snapshot_stream(engine, version).boxed())
 }
 
@@ -119,7 +119,7 @@ pub async fn move_leader(
     MoveLeaderRequest { target_id, member }: MoveLeaderRequest,
 ) -> Result<MoveLeaderResponse, Status> {
     call.member().move_leader_from(MemberId(member), MemberId(target_id)).await?;
-    // etcd leaves the header out here.
+    // etcd omits the header in this response.
     Ok(MoveLeaderResponse { header: None })
 }
 

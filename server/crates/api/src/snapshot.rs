@@ -27,7 +27,7 @@ pub fn snapshot_stream(
     storage_version: String,
 ) -> impl Stream<Item = Result<SnapshotResponse, Status>> {
     let (messages, stream) = mpsc::channel(QUEUED_MESSAGES_MAX);
-    // An export is as slow as its client, so it must not occupy a thread that serves other clients.
+    // A slow client blocks the export, so it must not run on a runtime thread.
     tokio::task::spawn_blocking(move || {
         let mut sender = Sender::new(messages, storage_version);
         match export(&engine, &mut sender) {
@@ -41,7 +41,7 @@ pub fn snapshot_stream(
     ReceiverStream::new(stream)
 }
 
-/// Splits the file into messages.
+/// Splits the exported database file into `SnapshotResponse` messages.
 struct Sender {
     messages: mpsc::Sender<Result<SnapshotResponse, Status>>,
     chunk: Vec<u8>,

@@ -33,18 +33,17 @@ use crate::Services;
 use crate::admission::{AllowedClients, StreamCall};
 use crate::early_progress::TrackedStream;
 
-/// Bytes of responses that go into one HTTP/2 data frame before the connection may send it.
+/// Queued responses are coalesced into one data frame until it reaches this size.
 const FRAME_BYTES_MAX: usize = 256 * 1024;
 
-/// Minimum interval between frames for a client that asked for batching. One write per event would add about 5% to a
-/// put.
+/// Minimum interval between frames of a batched stream. A socket write per event would make puts about 5% costlier.
 const BATCH_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The cancel reason for a watch over the client's limit, formatted like a Go status.
+/// The cancel reason for a watch over the client's limit, formatted like a grpc-go status error.
 const TOO_MANY_WATCHES: &str =
     "rpc error: code = ResourceExhausted desc = etcdserver: too many requests";
 
-/// Watch: a stream of requests and of events.
+/// Handles a bidirectional `Watch.Watch` stream.
 pub async fn serve(
     services: Services,
     request: Request<RequestBody>,
@@ -105,14 +104,14 @@ struct WatchBody {
     /// The create request that is being authorized. Later requests wait for it.
     authorization: Option<BoxFuture<'static, PermissionCheck>>,
     outputs: metastore_watch::Stream,
-    /// `None`: progress is only sent when the client asks for it.
+    /// Set if this stream gets early progress notifications.
     tracked: Option<TrackedStream>,
     interrupted: BoxFuture<'static, EtcdError>,
     state: StreamState,
     counted: CountedCall,
-    /// `None`: the client has no limits.
+    /// `None` if the client has no limits.
     reservations: Option<Reservations>,
-    /// Responses stay queued until this fires. `None`: the client did not ask for batching.
+    /// Responses stay queued until this fires. `None` if the client did not ask for batching.
     batch_delay: Option<Pin<Box<Sleep>>>,
 }
 
@@ -123,9 +122,9 @@ struct Reservations {
 }
 
 impl Reservations {
-    /// Releases the reservation of a cancelled or rejected watch. Watches rejected for the limit or for a negative
-    /// start revision never had one.
-    fn adjust(&mut self, output: &WatchOutput) {
+    /// Releases the reservation of a cancelled or rejected watch. Nothing was reserved for a watch that exceeded the
+    /// limit or had a negative start revision.
+    fn release_if_canceled(&mut self, output: &WatchOutput) {
         let never_reserved = output.created
             && (output.cancel_reason == TOO_MANY_WATCHES
                 || output.cancel_reason == EtcdError::Compacted.text());
@@ -145,7 +144,7 @@ enum StreamState {
 }
 
 impl WatchBody {
-    fn accept(&mut self, request: WatchRequest) {
+    fn handle_request(&mut self, request: WatchRequest) {
         self.counted.received(1, request.encoded_len());
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => self.create(create),
@@ -219,7 +218,7 @@ impl WatchBody {
             && let Some(requests) = &mut self.requests
         {
             match requests.poll_next_unpin(context) {
-                Poll::Ready(Some(Ok(request))) => self.accept(request),
+                Poll::Ready(Some(Ok(request))) => self.handle_request(request),
                 Poll::Ready(Some(Err(status))) => {
                     self.requests = None;
                     let labels = ["receive", "watch"];
@@ -230,7 +229,7 @@ impl WatchBody {
                     }
                     self.state = StreamState::Failed(status);
                 }
-                // The client closed its side; it still gets its events.
+                // The client half-closed the stream and still receives events.
                 Poll::Ready(None) => self.requests = None,
                 Poll::Pending => return,
             }
@@ -277,7 +276,7 @@ impl HttpBody for WatchBody {
             match this.outputs.poll_next(context) {
                 Poll::Ready(Some(output)) => {
                     if let Some(reservations) = &mut this.reservations {
-                        reservations.adjust(&output);
+                        reservations.release_if_canceled(&output);
                     }
                     this.encode(&output, &mut buffer);
                     events += output.event_count();
@@ -327,7 +326,7 @@ fn observe_frame(elapsed: Duration, events: usize) {
     METRICS.watch_frame_per_event.observe(seconds / events as f64);
 }
 
-/// The cancel reason for an unauthorized watch, formatted like a Go status.
+/// The cancel reason for an unauthorized watch, formatted like a grpc-go status error.
 fn cancel_reason(error: EtcdError) -> String {
     let reported = match error {
         EtcdError::InvalidAuthToken | EtcdError::AuthOldRevision | EtcdError::UserEmpty => error,

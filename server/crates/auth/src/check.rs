@@ -45,7 +45,7 @@ impl LeaseKeys for Reader {
     }
 }
 
-/// The keys that a client is about to see.
+/// Lets permissions be checked against exactly the keys in the response.
 impl LeaseKeys for LeaseTimeToLiveResponse {
     fn keys_of_lease(&self, _id: i64) -> Result<Vec<Bytes>, EngineError> {
         Ok(self.keys.clone())
@@ -94,7 +94,7 @@ impl AuthState {
     /// Checks read access to a range.
     ///
     /// # Errors
-    /// `PermissionDenied`, or `UserEmpty` or `AuthOldRevision`, after which the client must authenticate.
+    /// `PermissionDenied` if access is not granted. `UserEmpty` or `AuthOldRevision` if the client must authenticate.
     pub fn check_range(
         &self,
         identity: Option<&Identity>,
@@ -107,7 +107,7 @@ impl AuthState {
     /// Checks write access to a key.
     ///
     /// # Errors
-    /// `PermissionDenied`, or `UserEmpty` or `AuthOldRevision`, after which the client must authenticate.
+    /// `PermissionDenied` if access is not granted. `UserEmpty` or `AuthOldRevision` if the client must authenticate.
     pub fn check_write(&self, identity: Option<&Identity>, key: &[u8]) -> Result<(), EtcdError> {
         self.check_keys(identity, key, b"", Access::Write)
     }
@@ -115,7 +115,7 @@ impl AuthState {
     /// Checks that the client has the `root` role. Ignores the identity's revision.
     ///
     /// # Errors
-    /// `UserEmpty`, `UserNotFound` or `PermissionDenied`. Return it to the client.
+    /// `UserEmpty`, `UserNotFound` or `PermissionDenied`. Return the error to the client.
     pub fn check_admin(&self, identity: Option<&Identity>) -> Result<(), EtcdError> {
         if !self.enabled {
             return Ok(());
@@ -144,7 +144,7 @@ impl AuthState {
     /// Checks that the client may see this user: administrators see all users, others only themselves.
     ///
     /// # Errors
-    /// `UserEmpty`, `UserNotFound` or `PermissionDenied`. Return it to the client.
+    /// `UserEmpty`, `UserNotFound` or `PermissionDenied`. Return the error to the client.
     pub fn check_user_get(&self, identity: Option<&Identity>, name: &str) -> Result<(), EtcdError> {
         let caller = identity.map_or("", |identity| &*identity.username);
         self.check_admin(identity).or_else(|error| if caller == name { Ok(()) } else { Err(error) })
@@ -153,7 +153,7 @@ impl AuthState {
     /// Checks that the client may see this role: administrators see all roles, others only their own.
     ///
     /// # Errors
-    /// `UserEmpty`, `UserNotFound` or `PermissionDenied`. Return it to the client.
+    /// `UserEmpty`, `UserNotFound` or `PermissionDenied`. Return the error to the client.
     pub fn check_role_get(&self, identity: Option<&Identity>, role: &str) -> Result<(), EtcdError> {
         self.check_admin(identity).or_else(|error| {
             let user = identity.and_then(|identity| self.user(&identity.username));
@@ -302,8 +302,8 @@ impl AuthState {
     }
 }
 
-/// Whether a command can change permissions. Only administrators may run it, and readers must never see permissions
-/// from one side of it with keys from the other.
+/// Whether a command can change permissions. Only administrators may run it, and readers must see permissions and keys
+/// consistently: both from before the command, or both from after it.
 pub fn changes_auth(request: &Request) -> bool {
     matches!(
         request,

@@ -18,7 +18,7 @@ impl BcryptCost {
     /// Validates a cost. An invalid one falls back to the default.
     pub fn new(cost: u64) -> Self {
         match u32::try_from(cost) {
-            Ok(known) if (COST_MIN..=COST_MAX).contains(&cost) => Self(known),
+            Ok(valid) if (COST_MIN..=COST_MAX).contains(&cost) => Self(valid),
             _ => {
                 tracing::warn!(
                     "min-cost" = COST_MIN,

@@ -154,7 +154,7 @@ impl AuthState {
     }
 
     fn merged_permissions(&self, user: &authpb::User) -> Permissions {
-        let of_type = |perm_type: Type| {
+        let grants_of_type = |perm_type: Type| {
             user.roles
                 .iter()
                 .filter_map(|role| self.roles.get(role))
@@ -165,12 +165,12 @@ impl AuthState {
                 })
         };
         Permissions {
-            read: KeySet::union(of_type(Type::Read)),
-            write: KeySet::union(of_type(Type::Write)),
+            read: KeySet::union(grants_of_type(Type::Read)),
+            write: KeySet::union(grants_of_type(Type::Write)),
         }
     }
 
-    /// Recomputes the permissions of all users with a role.
+    /// Recomputes the permissions of all users who have `role`.
     pub(crate) fn refresh_users_of(&mut self, role: &str) {
         let affected: Vec<(String, authpb::User)> = self
             .users

@@ -140,8 +140,8 @@ fn disable() -> Request {
     Request::AuthDisable(AuthDisableRequest {})
 }
 
-/// Root, and `alice` with the role `reader-writer`: reads `r`..`s`, writes `w`..`x`, both on `b`.
-fn enabled() -> Store {
+/// Has the users `root` and `alice`. Alice can read `r`..`s`, write `w`..`x`, and read and write `b`.
+fn store_with_auth() -> Store {
     let mut store = Store::default();
     store.apply_all([
         user_add("root"),
@@ -181,7 +181,7 @@ fn users_are_added_changed_and_deleted() {
 }
 
 #[test]
-fn users_without_password_never_get_one() {
+fn no_password_users_ignore_password_changes() {
     let mut store = Store::default();
     let add = Request::AuthUserAdd(UserAddCommand {
         name: "certificate".to_owned(),
@@ -244,7 +244,7 @@ fn permissions_are_granted_replaced_and_revoked() {
     ]);
     let permissions_of_role = |store: &Store| -> Vec<(i32, Bytes, Bytes)> {
         let permissions = store.state.reported_permissions("a").expect("added");
-        permissions.into_iter().map(|one| (one.perm_type, one.key, one.range_end)).collect()
+        permissions.into_iter().map(|perm| (perm.perm_type, perm.key, perm.range_end)).collect()
     };
     let row = |kind: permission::Type, key: &'static str, end: &'static str| {
         (kind as i32, Bytes::from(key), Bytes::from(end))
@@ -253,7 +253,7 @@ fn permissions_are_granted_replaced_and_revoked() {
         permissions_of_role(&store),
         [row(Write, "c", ""), row(Readwrite, "k", "m"), row(Read, "k", "\0")]
     );
-    // Only the first range of a key is replaced by granting it again: etcd's search stops there.
+    // As in etcd, a grant can replace only the first permission with that start key, so this adds a duplicate.
     store.apply_all([grant_permission("a", Write, "k", "\0")]);
     assert_eq!(permissions_of_role(&store)[3], row(Write, "k", "\0"));
     store.apply_all([revoke_permission("a", "k", "\0")]);
@@ -361,8 +361,8 @@ fn denial(checked: Result<(), ReadError>) -> Option<EtcdError> {
 }
 
 #[test]
-fn commands_are_checked_by_the_keys_that_they_touch() {
-    let store = enabled();
+fn commands_require_permission_on_all_affected_keys() {
+    let store = store_with_auth();
     let denied = Some(PermissionDenied);
     let lease_revoke =
         |id, expired_in_term| Request::LeaseRevoke(LeaseRevokeCommand { id, expired_in_term });
@@ -390,7 +390,7 @@ fn commands_are_checked_by_the_keys_that_they_touch() {
         (Request::Txn(failure(Op::RequestPut(put("r1", 0, false)))), denied),
         (Request::Txn(failure(Op::RequestPut(put("w1", 2, false)))), denied),
         (Request::Txn(success(Op::RequestDeleteRange(delete("w", "x", true)))), denied),
-        // Nested ones too.
+        // Nested transactions are checked too.
         (Request::Txn(nested(compare("w1", ""))), denied),
         (Request::Txn(nested(nested(failure(Op::RequestPut(put("r1", 0, false)))))), denied),
         (Request::Txn(nested(success(Op::RequestPut(put("w1", 0, false))))), None),
@@ -428,7 +428,7 @@ fn commands_are_checked_by_the_keys_that_they_touch() {
 
 #[test]
 fn all_checks_pass_while_authentication_is_disabled() {
-    let mut store = enabled();
+    let mut store = store_with_auth();
     store.apply_all([disable()]);
     let state = &store.state;
     let command = Request::Put(put("anything", 2, true));
@@ -440,16 +440,16 @@ fn all_checks_pass_while_authentication_is_disabled() {
 
 #[test]
 fn a_stale_identity_fails_key_checks_but_not_admin_checks() {
-    let mut store = enabled();
+    let mut store = store_with_auth();
     let alice = store.identity("alice");
     let root = store.identity("root");
-    let zero = Identity { username: "alice".into(), revision: 0 };
+    let revision_zero = Identity { username: "alice".into(), revision: 0 };
     store.apply_all([user_add("bob")]);
     let state = &store.state;
     for old in [&alice, &root] {
         assert_eq!(state.check_range(Some(old), b"r1", b""), Err(AuthOldRevision));
     }
-    assert_eq!(state.check_range(Some(&zero), b"r1", b""), Err(UserEmpty));
+    assert_eq!(state.check_range(Some(&revision_zero), b"r1", b""), Err(UserEmpty));
     // Admin checks use the user's current roles.
     assert_eq!(state.check_admin(Some(&root)), Ok(()));
     assert_eq!(state.check_admin(Some(&alice)), Err(PermissionDenied));
@@ -460,8 +460,8 @@ fn a_stale_identity_fails_key_checks_but_not_admin_checks() {
 }
 
 #[test]
-fn users_see_themselves_and_their_roles() {
-    let mut store = enabled();
+fn non_admins_can_get_only_their_own_user_and_roles() {
+    let mut store = store_with_auth();
     store.apply_all([role_add("other"), user_add("bob")]);
     let state = &store.state;
     let alice = store.identity("alice");
@@ -480,7 +480,7 @@ fn users_see_themselves_and_their_roles() {
 
 #[test]
 fn lease_access_follows_key_permissions() {
-    let store = enabled();
+    let store = store_with_auth();
     let state = &store.state;
     let alice = store.identity("alice");
     assert_eq!(denial(state.check_lease_write(Some(&alice), &Leases, 1)), None);

@@ -33,7 +33,7 @@ pub fn client_config(roots: TrustStore, identity: CertifiedKey) -> Result<Client
     Ok(config)
 }
 
-/// A verifier that accepts a server if `verify` accepts its certificate for the host and it holds the private key.
+/// Builds a verifier that checks the chain and host name with `verify`, and the handshake signature itself.
 pub fn server_verifier(
     verify: impl Fn(&CertificateDer<'_>, &[CertificateDer<'_>], &str, UnixTime) -> Result<(), Error>
     + Send

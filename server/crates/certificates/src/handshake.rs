@@ -36,7 +36,7 @@ pub fn verify_tls12(
     }
 }
 
-/// Verifies a TLS 1.3 handshake signature. There, the scheme implies the curve, and RSA requires PSS.
+/// Verifies a TLS 1.3 handshake signature. In TLS 1.3, the scheme implies the curve, and RSA requires PSS.
 ///
 /// # Errors
 /// `PeerMisbehaved` (unadvertised scheme) or `InvalidCertificate` (bad certificate or signature). Fail the handshake.

@@ -9,7 +9,7 @@ use x509_parser::asn1_rs::FromDer as _;
 use x509_parser::pem::parse_x509_pem;
 use x509_parser::x509::SubjectPublicKeyInfo;
 
-use crate::certificate::element;
+use crate::certificate::sequence_element;
 use crate::error::{ParseError, malformed};
 use crate::{Certificate, PublicKey, rare_keys};
 
@@ -39,7 +39,7 @@ impl PublicKey {
     pub fn from_der(der: &[u8]) -> Result<Self, ParseError> {
         let (_, key) = SubjectPublicKeyInfo::from_der(der).map_err(malformed)?;
         Ok(Self {
-            algorithm: element(key.raw, 0)
+            algorithm: sequence_element(key.raw, 0)
                 .ok_or_else(|| malformed("malformed algorithm identifier"))?,
             bits: key.subject_public_key.data.to_vec(),
         })
@@ -57,7 +57,7 @@ pub fn signing_key(pem: &[u8]) -> Result<Arc<dyn SigningKey>, ParseError> {
     })?;
     rustls::crypto::ring::sign::any_supported_type(&key)
         .ok()
-        .or_else(|| rare_keys::read(&key))
+        .or_else(|| rare_keys::load(&key))
         .ok_or_else(|| {
             ParseError::Key(format!("unsupported key type; expected {}", rare_keys::KEY_TYPES))
         })
@@ -66,7 +66,7 @@ pub fn signing_key(pem: &[u8]) -> Result<Arc<dyn SigningKey>, ParseError> {
 /// Parses a PEM certificate chain and its private key.
 ///
 /// # Errors
-/// [`ParseError::KeyMismatch`], or another [`ParseError`] if either is missing or malformed. Fix the files.
+/// [`ParseError::KeyMismatch`], or another [`ParseError`] if the chain or key is missing or malformed. Fix the files.
 pub fn certified_key(certificates: &[u8], key: &[u8]) -> Result<CertifiedKey, ParseError> {
     let chain: Vec<CertificateDer<'static>> = CertificateDer::pem_slice_iter(certificates)
         .collect::<Result<_, _>>()

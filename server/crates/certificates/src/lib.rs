@@ -1,6 +1,6 @@
 //! Verifies certificates by the rules of Go's TLS library, which etcd and its clients use.
 //!
-//! Users have certificates that Go accepts but webpki, the rustls verifier, rejects: version 1 certificates, CA
+//! Go accepts some certificates that rustls's default verifier (webpki) rejects: version 1 certificates, CA
 //! certificates used by servers, critical policies, 1024-bit RSA keys. The same files must work here. This crate is
 //! strict wherever Go is: signatures, dates, issuers, path lengths, names and usages.
 //!
@@ -10,7 +10,7 @@
 //! ```text
 //! certificate   parsing                  verify   builds a chain to a trusted CA
 //! names, hosts  SANs, name constraints   keys     our own certificate and key
-//! signatures    signature verification   client   ties it together for clients
+//! signatures    signature verification   client   client TLS configuration
 //! ```
 
 mod certificate;

@@ -1,4 +1,4 @@
-//! A stub for `rare_keys.rs` in builds without that feature.
+//! A stub for `rare_keys.rs` in builds without the `rare-keys` feature.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ pub(crate) const SCHEMES: &[SignatureScheme] = &[];
 pub(crate) const KEY_TYPES: &str = "RSA of 2048 to 4096 bits, ECDSA on P-256 or P-384, or Ed25519; `make build` produces binaries \
      that support more key types";
 
-pub(crate) fn read(_key: &PrivateKeyDer<'_>) -> Option<Arc<dyn SigningKey>> {
+pub(crate) fn load(_key: &PrivateKeyDer<'_>) -> Option<Arc<dyn SigningKey>> {
     None
 }
 

@@ -26,17 +26,17 @@ pub(crate) const KEY_TYPES: &str =
 /// Smallest RSA key, as in Go.
 const RSA_BITS_MIN: u32 = 1024;
 
-/// Loads a private key if it is of one of these types.
-pub(crate) fn read(key: &PrivateKeyDer<'_>) -> Option<Arc<dyn SigningKey>> {
+/// Loads a private key that ring has rejected.
+pub(crate) fn load(key: &PrivateKeyDer<'_>) -> Option<Arc<dyn SigningKey>> {
     match with_public_key(key) {
         Some(key) => any_supported_type(&key).ok(),
-        None => Some(Arc::new(RareKey::read(key)?)),
+        None => Some(Arc::new(RareKey::load(key)?)),
     }
 }
 
-/// Adds the public key to a P-256 or P-384 private key. Go derives it, but ring requires it in the file.
+/// Adds the public key to a P-256 or P-384 private key. Go derives a missing public key, but ring does not.
 fn with_public_key(key: &PrivateKeyDer<'_>) -> Option<PrivateKeyDer<'static>> {
-    macro_rules! read {
+    macro_rules! load {
         ($curve:ident) => {{
             let key = match key {
                 PrivateKeyDer::Pkcs8(key) => {
@@ -50,11 +50,11 @@ fn with_public_key(key: &PrivateKeyDer<'_>) -> Option<PrivateKeyDer<'static>> {
             key.and_then(|key| key.to_pkcs8_der().ok())
         }};
     }
-    let pkcs8 = read!(p256).or_else(|| read!(p384))?;
+    let pkcs8 = load!(p256).or_else(|| load!(p384))?;
     Some(PrivatePkcs8KeyDer::from(pkcs8.as_bytes().to_vec()).into())
 }
 
-/// Like [`crate::PublicKey::verify_signature`]. Returns `None` if the key is not of one of these types.
+/// Like [`crate::PublicKey::verify_signature`]. Returns `None` if the key or scheme is unsupported.
 pub(crate) fn verify_signature(
     algorithm: &[u8],
     bits: &[u8],
@@ -121,7 +121,7 @@ enum RareKey {
 }
 
 impl RareKey {
-    fn read(key: &PrivateKeyDer<'_>) -> Option<Self> {
+    fn load(key: &PrivateKeyDer<'_>) -> Option<Self> {
         let rsa = match key {
             PrivateKeyDer::Pkcs1(key) => rsa::PrivateKey::from_pkcs1_der(key.secret_pkcs1_der()),
             PrivateKeyDer::Pkcs8(key) => {
@@ -235,7 +235,7 @@ impl Signer for RareSigner {
 mod tests {
     use super::*;
 
-    /// As `openssl ec -no_public` writes it.
+    /// `openssl ec -no_public` writes such keys.
     #[test]
     fn a_private_key_without_its_public_key_is_loaded() {
         const P256_OID: &[u8] = &[0xa0, 10, 6, 8, 0x2a, 0x86, 0x48, 0xce, 0x3d, 3, 1, 7];
@@ -247,6 +247,6 @@ mod tests {
             any_supported_type(&key).is_err(),
             "ring now loads this key: remove the workaround"
         );
-        assert!(read(&key).unwrap().public_key().is_some());
+        assert!(load(&key).unwrap().public_key().is_some());
     }
 }

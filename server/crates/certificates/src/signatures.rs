@@ -28,7 +28,7 @@ const CERTIFICATE_ALGORITHMS: [(AlgorithmIdentifier, SignatureScheme); 10] = [
 /// A public key, standalone or from a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PublicKey {
-    /// Contents of its algorithm identifier, which also names the curve.
+    /// Contents of the DER `AlgorithmIdentifier`, which also names the curve.
     pub algorithm: Vec<u8>,
     pub(crate) bits: Vec<u8>,
 }
@@ -36,14 +36,13 @@ pub struct PublicKey {
 /// The signature of a certificate.
 #[derive(Clone, Debug)]
 pub(crate) struct Signature {
-    /// Contents of its algorithm identifier.
+    /// Contents of the DER `AlgorithmIdentifier`.
     pub(crate) algorithm: Vec<u8>,
     pub(crate) signed: Vec<u8>,
     pub(crate) bytes: Vec<u8>,
 }
 
 impl Signature {
-    /// Verifies the signature with this key.
     pub(crate) fn check(&self, key: &PublicKey) -> Result<(), String> {
         // Some CAs add NULL parameters where there should be none, and others omit required ones.
         const NULL: &[u8] = &[5, 0];
@@ -70,7 +69,7 @@ impl PublicKey {
         message: &[u8],
         signature: &[u8],
     ) -> bool {
-        let ring_algorithms = RING.mapping.iter().filter(|(known, _)| *known == scheme);
+        let ring_algorithms = RING.mapping.iter().filter(|(offered, _)| *offered == scheme);
         ring_algorithms
             .flat_map(|(_, algorithms)| *algorithms)
             .filter(|algorithm| algorithm.public_key_alg_id().as_ref() == self.algorithm)

@@ -3,12 +3,11 @@
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, UnixTime};
 
-use crate::certificate::seconds;
+use crate::certificate::unix_seconds;
 use crate::error::malformed;
 use crate::{Certificate, ParseError, Usage, VerifyError};
 
-/// Maximum candidate issuers per verification. The peer chooses the candidates, and other clients on the thread wait
-/// meanwhile. Go tries 100.
+/// Maximum candidate issuers per verification. Bounds how long a peer can block this thread. Go allows 100.
 const ISSUERS_MAX: usize = 20;
 
 /// A set of trusted CA certificates.
@@ -40,8 +39,7 @@ impl TrustStore {
         Ok(Self { certificates })
     }
 
-    /// The system's CAs, skipping unparsable ones. A minimal image may have none, which only matters if they are
-    /// needed.
+    /// The system's CAs, skipping unparsable ones. May be empty in a minimal container image.
     #[must_use]
     pub fn system() -> Self {
         let native = rustls_native_certs::load_native_certs().certs;
@@ -60,12 +58,12 @@ impl TrustStore {
         usage: Usage,
         now: UnixTime,
     ) -> Result<Certificate, VerifyError> {
-        let leaf = Certificate::from_der(leaf).map_err(VerifyError::unreadable)?;
+        let leaf = Certificate::from_der(leaf).map_err(VerifyError::from_parse)?;
         let intermediates: Vec<_> = intermediates
             .iter()
             .map(|der| Certificate::from_der(der))
             .collect::<Result<_, _>>()
-            .map_err(VerifyError::unreadable)?;
+            .map_err(VerifyError::from_parse)?;
         let mut builder = ChainBuilder {
             roots: &self.certificates,
             intermediates: &intermediates,
@@ -95,9 +93,9 @@ struct ChainBuilder<'a> {
 impl<'a> ChainBuilder<'a> {
     fn run(&mut self, leaf: &'a Certificate) -> Result<(), VerifyError> {
         self.check_validity(leaf)?;
-        let is_trusted = self.roots.iter().any(|known| known.der == leaf.der);
+        let is_trusted = self.roots.iter().any(|root| root.der == leaf.der);
         let is_found = if is_trusted {
-            // Accepted even if it is not a CA.
+            // A leaf that is in the trust store is accepted even if it is not a CA.
             self.satisfies_constraints(&[leaf])
         } else {
             self.extend(&mut vec![leaf])
@@ -115,13 +113,13 @@ impl<'a> ChainBuilder<'a> {
     /// Tries to extend the chain from its last certificate to a trusted CA.
     fn extend(&mut self, chain: &mut Vec<&'a Certificate>) -> bool {
         let child = chain[chain.len() - 1];
-        let roots = self.roots.iter().map(|known| (known, true));
+        let roots = self.roots.iter().map(|root| (root, true));
         let intermediates = self.intermediates.iter().map(|issuer| (issuer, false));
         let mut issuers: Vec<_> = roots
             .chain(intermediates)
             .filter(|(issuer, _)| {
                 issuer.raw_subject == child.raw_issuer
-                    && !chain.iter().any(|known| known.is_same_entity(issuer))
+                    && !chain.iter().any(|link| link.is_same_entity(issuer))
             })
             .collect();
         // Rotated CAs may share a name, so try matching key ids first.
@@ -133,7 +131,7 @@ impl<'a> ChainBuilder<'a> {
             }
             chain.push(issuer);
             let is_found = if is_trusted {
-                self.is_signed(chain) && self.satisfies_constraints(chain)
+                self.is_valid_chain(chain) && self.satisfies_constraints(chain)
             } else {
                 self.extend(chain)
             };
@@ -145,15 +143,15 @@ impl<'a> ChainBuilder<'a> {
         false
     }
 
-    /// Whether each certificate of a chain is signed by the next one.
+    /// Whether each certificate of a chain is signed by the next one, which must be a valid issuer.
     ///
     /// Verified from the root down: the peer may choose a key that is slow to verify with, so a key is only used once
     /// a trusted one has signed it.
-    fn is_signed(&mut self, chain: &[&Certificate]) -> bool {
-        chain.windows(2).enumerate().rev().all(|(below, pair)| {
+    fn is_valid_chain(&mut self, chain: &[&Certificate]) -> bool {
+        chain.windows(2).enumerate().rev().all(|(path_length, pair)| {
             let (child, issuer) = (pair[0], pair[1]);
-            let is_trusted = below + 2 == chain.len();
-            if let Err(reason) = child.check_signature_of(issuer, is_trusted) {
+            let is_trusted = path_length + 2 == chain.len();
+            if let Err(reason) = child.check_signed_by(issuer, is_trusted) {
                 self.hint.get_or_insert_with(|| {
                     format!(
                         " (possibly because of {reason:?} while trying to verify candidate authority certificate {:?})",
@@ -162,7 +160,7 @@ impl<'a> ChainBuilder<'a> {
                 });
                 return false;
             }
-            if let Err(error) = self.check_issuer(issuer, below) {
+            if let Err(error) = self.check_issuer(issuer, path_length) {
                 self.error.get_or_insert(error);
                 return false;
             }
@@ -170,11 +168,11 @@ impl<'a> ChainBuilder<'a> {
         })
     }
 
-    /// Checks an issuer that has `below` intermediates under it.
-    fn check_issuer(&self, issuer: &Certificate, below: usize) -> Result<(), VerifyError> {
+    /// Checks an issuer that has `path_length` intermediates under it.
+    fn check_issuer(&self, issuer: &Certificate, path_length: usize) -> Result<(), VerifyError> {
         self.check_validity(issuer)?;
         match issuer.path_length_max {
-            Some(max) if below > max as usize => Err(VerifyError::Invalid(with_subject(
+            Some(max) if path_length > max as usize => Err(VerifyError::Invalid(with_subject(
                 issuer,
                 "too many intermediates for path length constraint",
             ))),
@@ -189,7 +187,7 @@ impl<'a> ChainBuilder<'a> {
         if certificate.is_valid_at(self.now) {
             return Ok(());
         }
-        let state = if seconds(self.now) < certificate.not_before {
+        let state = if unix_seconds(self.now) < certificate.not_before {
             "it is not valid yet; check the system clock"
         } else {
             "it has expired"
@@ -208,10 +206,10 @@ impl<'a> ChainBuilder<'a> {
             let Some(subtrees) = &certificate.subtrees else {
                 return Ok(());
             };
-            chain[..position].iter().try_for_each(|below| {
-                subtrees.check(&below.names).map_err(|reason| {
+            chain[..position].iter().try_for_each(|child| {
+                subtrees.check(&child.names).map_err(|reason| {
                     let message = "a root or intermediate certificate is not authorized to sign for this name";
-                    with_subject(below, &format!("{message}: {reason}"))
+                    with_subject(child, &format!("{message}: {reason}"))
                 })
             })
         });
@@ -223,7 +221,6 @@ impl<'a> ChainBuilder<'a> {
     }
 }
 
-/// Adds the certificate's subject to an error message.
 fn with_subject(certificate: &Certificate, reason: &str) -> String {
     format!("{reason} (the certificate of {:?})", certificate.subject)
 }
@@ -241,7 +238,7 @@ impl Certificate {
     }
 
     /// Checks that `issuer` may sign certificates and has signed this one.
-    fn check_signature_of(&self, issuer: &Self, is_trusted: bool) -> Result<(), String> {
+    fn check_signed_by(&self, issuer: &Self, is_trusted: bool) -> Result<(), String> {
         // A version 1 certificate has no extensions, so it is only a CA if it is trusted as one.
         let is_ca = issuer.is_ca.unwrap_or(is_trusted && issuer.is_pre_v3);
         if !is_ca || !issuer.may_sign_certificates {
@@ -302,17 +299,17 @@ mod tests {
             let (_, leaf) = new_ca("client", Some(&issuer));
             let message = verify(&trusted, &leaf, std::slice::from_ref(&sent));
             let message = message.expect_err("it is not trusted");
-            // That hint would show that the key was used.
+            // This hint appears only after a signature check has failed.
             assert!(!message.contains("possibly because"), "{message}");
         }
     }
 
     #[test]
     fn cas_with_the_same_name_are_distinguished_by_key() {
-        let known: Vec<_> = (0..2 * ISSUERS_MAX).map(|_| new_ca("authority", None)).collect();
-        let certificates: Vec<_> = known.iter().map(|(_, der)| der.clone()).collect();
+        let roots: Vec<_> = (0..2 * ISSUERS_MAX).map(|_| new_ca("authority", None)).collect();
+        let certificates: Vec<_> = roots.iter().map(|(_, der)| der.clone()).collect();
         let trusted = trust_store(&certificates);
-        for (issuer, _) in [&known[0], &known[ISSUERS_MAX], &known[2 * ISSUERS_MAX - 1]] {
+        for (issuer, _) in [&roots[0], &roots[ISSUERS_MAX], &roots[2 * ISSUERS_MAX - 1]] {
             let (intermediate, sent) = new_ca("intermediate", Some(issuer));
             let (_, leaf) = new_ca("client", Some(&intermediate));
             assert_eq!(verify(&trusted, &leaf, &[sent]), Ok(()));

@@ -19,7 +19,7 @@ pub struct ReplayBuffer(Arc<Mutex<Source>>);
 struct Source {
     /// Messages already read, buffered until an endpoint responds.
     buffered: Vec<Bytes>,
-    rest: Body,
+    unread: Body,
     has_response: bool,
     /// The attempt that is currently allowed to read.
     attempt: usize,
@@ -30,14 +30,14 @@ impl ReplayBuffer {
     pub fn new(body: Body) -> Self {
         Self(Arc::new(Mutex::new(Source {
             buffered: Vec::new(),
-            rest: body,
+            unread: body,
             has_response: false,
             attempt: 0,
             has_started: false,
         })))
     }
 
-    /// Returns a body that replays all messages. The previous attempt gets no more.
+    /// Returns a body that replays all messages. Further reads by the previous attempt fail.
     pub fn next_attempt(&self) -> Body {
         let mut source = self.0.lock();
         source.attempt += 1;
@@ -87,7 +87,7 @@ impl HttpBody for Replay {
             this.position += 1;
             return Poll::Ready(Some(Ok(Frame::data(message.clone()))));
         }
-        let frame = ready!(Pin::new(&mut source.rest).poll_frame(context));
+        let frame = ready!(Pin::new(&mut source.unread).poll_frame(context));
         if !source.has_response
             && let Some(Ok(frame)) = &frame
             && let Some(message) = frame.data_ref()
@@ -100,7 +100,7 @@ impl HttpBody for Replay {
 
     fn is_end_stream(&self) -> bool {
         let source = self.source.lock();
-        self.position == source.buffered.len() && source.rest.is_end_stream()
+        self.position == source.buffered.len() && source.unread.is_end_stream()
     }
 }
 
@@ -111,7 +111,7 @@ pub struct ResponseFrames {
 }
 
 impl ResponseFrames {
-    /// `has_status`: the status was in the headers.
+    /// Set `has_status` if the headers already carried the status (a trailers-only response).
     pub const fn new(body: Body, has_status: bool) -> Self {
         Self { body, has_status }
     }

@@ -40,13 +40,12 @@ pub enum DialError {
     Connect(String, metastore_network::channel::ChannelError),
 }
 
-/// `TCP_USER_TIMEOUT`. A dead machine acknowledges nothing, whereas one with a stalled process still does.
+/// Detects a dead host. A stalled process does not trigger this timeout, because its kernel still sends ACKs.
 const TCP_USER_TIMEOUT: Duration = Duration::from_secs(5);
-/// `TCP_NOTSENT_LOWAT`. Without it, a large request would appear sent long before it is.
+/// `TCP_NOTSENT_LOWAT`. Limits kernel buffering, so that the count of sent bytes reflects real progress.
 const UNSENT_BYTES_MAX: u32 = 64 * 1024;
 /// How often a failed endpoint is probed.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// Timeout for a probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Receiving this much within a timeout counts as progress. Pings alone stay far below it.
 const PROGRESS_BYTES_MIN: usize = 16 * 1024;
@@ -158,7 +157,7 @@ impl Endpoint {
         });
     }
 
-    /// Connects if necessary, and returns whether it responds. Any response will do.
+    /// Connects if necessary, and returns whether the endpoint responds, even with an error.
     pub async fn probe(&self) -> bool {
         let probe = request(rpc::HEALTH_CHECK.path(), &HeaderMap::new(), Body::empty());
         matches!(tokio::time::timeout(PROBE_TIMEOUT, self.connection.send(probe)).await, Ok(Ok(_)))
@@ -188,7 +187,7 @@ impl Endpoint {
             return Ok(Response::from_parts(parts, Body::new(body)));
         }
         if is_renewal {
-            // Its stream stays open, so the first message is the whole response.
+            // The keep-alive stream stays open, so treat its first message as the whole response.
             let mut responses = responses(Response::new(Body::new(body)));
             let ended = || Err(Status::unavailable("the renewal ended without a response"));
             let message = responses.next_message().await.unwrap_or_else(ended)?;
@@ -220,16 +219,16 @@ impl Endpoint {
         };
         tokio::pin!(response);
         let before = self.received_bytes();
-        let in_time = if is_renewal {
+        let completed = if is_renewal {
             // The lease would expire while its renewal waits behind large responses.
             tokio::time::timeout(timeout, &mut response).await.ok()
         } else {
             with_idle_timeout(timeout, || self.received_bytes(), &mut response).await
         };
-        if let Some(response) = in_time {
+        if let Some(response) = completed {
             return response;
         }
-        // Do not fail the watches of an endpoint that is merely busy.
+        // Do not mark a merely busy endpoint as failed: that would end its watches.
         if !is_renewal || self.received_bytes() - before < PROGRESS_BYTES_MIN {
             self.mark_failed();
         }
@@ -266,7 +265,7 @@ pub struct Target {
     address: String,
     is_unix: bool,
     tls: Option<ClientTls>,
-    /// The server name in requests.
+    /// The HTTP `:authority` of requests.
     pub authority: String,
 }
 

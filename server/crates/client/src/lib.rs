@@ -6,7 +6,7 @@
 //!
 //! An unresponsive endpoint is tried last until it recovers. A request fails over to the next endpoint if it was never
 //! sent, or if a learner or leaderless member rejected it. Idempotent requests are also retried when the response is
-//! lost. A lost write may have been executed, so it is never retried. clientv3 does the same.
+//! lost. As in clientv3, a write whose response is lost is never retried, because it may have been executed.
 
 mod body;
 mod credentials;
@@ -63,10 +63,8 @@ const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 const OLD_REVISION_RETRIES_MAX: u32 = 10;
 /// grpc-go's error prefix for a request that was never sent.
 const UNSENT_PREFIX: &str = "connection error: desc = \"transport: Error while dialing: ";
-/// Header that makes a leaderless member reject the request immediately instead of holding it until a leader is
-/// elected.
+/// Header that makes a leaderless member reject the request immediately instead of waiting for an election.
 const REQUIRE_LEADER: &str = "hasleader";
-/// Header with the client's API version.
 const API_VERSION: &str = "client-api-version";
 /// End-to-end headers, which a proxy forwards. All others are hop-by-hop.
 const FORWARDED_HEADERS: [&str; 5] =
@@ -128,7 +126,7 @@ impl Cluster {
             _ => None,
         };
         Ok(Self(Arc::new(Shared {
-            endpoints: ArcSwap::from_pointee(open(endpoints, &options)?),
+            endpoints: ArcSwap::from_pointee(new_endpoints(endpoints, &options)?),
             options,
             next_endpoint: AtomicUsize::new(0),
             token: Mutex::new(token),
@@ -142,10 +140,10 @@ impl Cluster {
     /// A [`DialError`] if an endpoint is invalid. The old endpoints stay in use.
     pub fn replace_endpoints(&self, names: &[String]) -> Result<(), DialError> {
         let before = self.0.endpoints.load_full();
-        let mut endpoints = open(names, &self.0.options)?;
+        let mut endpoints = new_endpoints(names, &self.0.options)?;
         for endpoint in &mut endpoints {
-            if let Some(known) = before.iter().find(|known| known.name == endpoint.name) {
-                *endpoint = Arc::clone(known);
+            if let Some(old) = before.iter().find(|old| old.name == endpoint.name) {
+                *endpoint = Arc::clone(old);
             }
         }
         self.0.endpoints.store(Arc::new(endpoints));
@@ -214,7 +212,7 @@ impl Cluster {
         order
     }
 
-    /// The healthy endpoints that are not serving a watch, or all endpoints if there are none.
+    /// The healthy endpoints that are not serving a watch, or all endpoints if none qualifies.
     pub fn spare_endpoints(&self) -> Vec<String> {
         let is_spare = |endpoint: &Arc<Endpoint>| {
             !endpoint.has_failed.load(Ordering::Relaxed)
@@ -228,7 +226,7 @@ impl Cluster {
         names.collect()
     }
 
-    /// Tries this endpoint last. An empty name restores round robin.
+    /// Deprioritizes this endpoint, replacing any earlier choice. An empty name clears the choice.
     pub fn avoid(&self, name: &str) {
         for endpoint in self.0.endpoints.load().iter() {
             endpoint.is_busy.store(endpoint.name == name, Ordering::Relaxed);
@@ -301,8 +299,7 @@ impl Cluster {
         decode(self.send_unary(preferred, timeout, request).await?)
     }
 
-    /// Awaits `response` with an idle timeout. Returns `None` if the cluster sends almost nothing for a full
-    /// `timeout`.
+    /// Awaits `response` with an idle timeout. Returns `None` if less than 16 KiB arrives within a `timeout`.
     pub async fn with_idle_timeout<T>(
         &self,
         timeout: Duration,
@@ -314,7 +311,7 @@ impl Cluster {
     }
 
     /// Like [`Self::invoke`], for a request that cannot fail over once sent. Returns `None` if its endpoint transfers
-    /// almost nothing for a full `timeout`.
+    /// less than 16 KiB within a `timeout`.
     pub async fn write<Req, Resp>(
         &self,
         timeout: Duration,
@@ -419,10 +416,10 @@ impl Cluster {
         let Some(credentials) = &self.0.options.credentials else {
             return Ok(false);
         };
-        let Some(login) = credentials.login().await? else {
+        let Some(login) = credentials.login_request().await? else {
             return Ok(false);
         };
-        let mut has_response = self.0.login.lock().await;
+        let mut has_logged_in = self.0.login.lock().await;
         if *self.0.token.lock() != *old {
             return Ok(true);
         }
@@ -436,7 +433,7 @@ impl Cluster {
         let response = match routed {
             Ok((response, _)) => response,
             Err(status) if EtcdError::AuthNotEnabled.matches(&status) => {
-                *has_response = true;
+                *has_logged_in = true;
                 return Ok(false);
             }
             Err(status) => return Err(status),
@@ -445,7 +442,7 @@ impl Cluster {
         let token =
             token_header(&response.token).map_err(|error| Status::internal(error.to_string()))?;
         *self.0.token.lock() = Some(token);
-        *has_response = true;
+        *has_logged_in = true;
         Ok(true)
     }
 
@@ -530,7 +527,7 @@ impl Cluster {
                 if requires_leader {
                     headers.insert(REQUIRE_LEADER, HeaderValue::from_static("true"));
                 }
-                // A stream's caller reopens it.
+                // A stream may time out even on the last endpoint, because the caller reopens it.
                 let can_fail_over = may_retry && (position + 1 < count || !is_unary);
                 let response =
                     endpoint.send_with_timeout(timeout, request, is_unary, messages, can_fail_over);
@@ -557,13 +554,12 @@ impl Cluster {
                 }
             }
             if avoids_leaderless && is_any_leaderless {
-                // The other endpoints are unresponsive, so let the leaderless one serve the request or wait for a
-                // leader.
+                // No endpoint with a leader served the request. Retry without requiring a leader.
                 avoids_leaderless = false;
                 continue;
             }
             rounds += 1;
-            // Without a quorum, each round takes seconds.
+            // Without a quorum, one round can outlast the deadline, so limit the number of rounds instead.
             let waits_for_quorum = may_retry && timeout.is_none() && is_any_reached;
             if Instant::now() >= deadline && (!waits_for_quorum || rounds >= ROUNDS_MAX) {
                 return Err(last_error);
@@ -598,7 +594,7 @@ impl tower::Service<Request<Body>> for Cluster {
 /// A watch on the cluster. Dropping it cancels the watch.
 pub struct ClusterWatch {
     responses: Responses,
-    /// Its endpoint, if there are others to fail over to.
+    /// The endpoint serving the watch, if there are others to fail over to.
     endpoint: Option<Arc<Endpoint>>,
     _watch_ref: Arc<()>,
     /// Dropping this ends the request stream. Dropping only the responses would leave the watch running on the member.
@@ -609,8 +605,7 @@ impl ClusterWatch {
     /// The next response.
     ///
     /// # Errors
-    /// `Unavailable` if the watch ended or its endpoint became unresponsive, or the cluster's status. Open a new
-    /// watch.
+    /// The cluster's status, or `Unavailable` if the watch ended or its endpoint is unresponsive. Open a new watch.
     pub async fn next(&mut self) -> Result<WatchResponse, Status> {
         let endpoint = self.endpoint.as_deref();
         let message = tokio::select! {
@@ -627,7 +622,7 @@ impl ClusterWatch {
     }
 }
 
-fn open(names: &[String], options: &DialOptions) -> Result<Vec<Arc<Endpoint>>, DialError> {
+fn new_endpoints(names: &[String], options: &DialOptions) -> Result<Vec<Arc<Endpoint>>, DialError> {
     names.iter().map(|name| Endpoint::new(name, options).map(Arc::new)).collect()
 }
 
@@ -726,13 +721,13 @@ mod tests {
 
     #[tokio::test]
     async fn only_idempotent_requests_are_retried_when_lost() {
-        let good = member(|_| Some(Status::ok(""))).await;
-        let lossy = member(|_| None).await;
+        let healthy = member(|_| Some(Status::ok(""))).await;
+        let resetting = member(|_| None).await;
         let closed = CLOSED.to_owned();
         for (rpc, is_retried) in [(&rpc::RANGE, true), (&rpc::PUT, false)] {
-            let response = call(&[&lossy, &good], rpc).await;
+            let response = call(&[&resetting, &healthy], rpc).await;
             assert_eq!(response.is_ok(), is_retried, "{response:?}");
-            let response = call(&[&closed, &good], rpc).await;
+            let response = call(&[&closed, &healthy], rpc).await;
             assert!(response.is_ok(), "{response:?}");
         }
         let response = call(&[&closed], &rpc::PUT).await;
@@ -741,28 +736,28 @@ mod tests {
 
     #[tokio::test]
     async fn rejected_requests_fail_over() {
-        let good = member(|_| Some(Status::ok(""))).await;
+        let healthy = member(|_| Some(Status::ok(""))).await;
         let learner = member(|_| Some(EtcdError::NotSupportedForLearner.into())).await;
         let leaderless = member(|parts| {
             let is_rejected = parts.headers.contains_key(REQUIRE_LEADER);
             is_rejected.then(|| EtcdError::NoLeader.into())
         });
         let leaderless = leaderless.await;
-        let response = call(&[&learner, &leaderless, &good], &rpc::PUT).await;
+        let response = call(&[&learner, &leaderless, &healthy], &rpc::PUT).await;
         assert!(response.is_ok(), "{response:?}");
-        let waiting = member(|parts| {
+        let electing = member(|parts| {
             let is_rejected = parts.headers.contains_key(REQUIRE_LEADER);
             Some(if is_rejected { EtcdError::NoLeader.into() } else { Status::ok("") })
         });
-        let response = call(&[&waiting.await, &CLOSED.to_owned()], &rpc::PUT).await;
-        assert!(response.is_ok(), "it gets a leader later: {response:?}");
+        let response = call(&[&electing.await, &CLOSED.to_owned()], &rpc::PUT).await;
+        assert!(response.is_ok(), "must retry without `hasleader`: {response:?}");
         let response = call(&[&learner], &rpc::PUT).await;
         let rejection = response.expect_err("there is no other member");
         assert!(is_rejected_by_learner(&rejection), "{rejection}");
     }
 
     #[tokio::test]
-    async fn a_read_waits_longer_for_a_quorum_than_a_member_does() {
+    async fn a_read_is_retried_after_a_server_side_timeout() {
         static READS: AtomicUsize = AtomicUsize::new(0);
         let member = member(|parts| {
             if parts.uri.path() != rpc::RANGE.path() || READS.fetch_add(1, Ordering::Relaxed) > 0 {
@@ -803,8 +798,8 @@ mod tests {
     async fn a_rejected_token_is_renewed() {
         let member = member(|parts| {
             let token = parts.headers.get("token");
-            let is_known = token.is_some_and(|token| token == "new");
-            if is_known || parts.uri.path() == rpc::AUTHENTICATE.path() {
+            let is_valid = token.is_some_and(|token| token == "new");
+            if is_valid || parts.uri.path() == rpc::AUTHENTICATE.path() {
                 Some(Status::ok(""))
             } else {
                 Some(EtcdError::InvalidAuthToken.into())

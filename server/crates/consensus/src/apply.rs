@@ -44,8 +44,7 @@ const CHUNK_ENTRIES_MAX: usize = 256;
 const CHUNK_BYTES_MAX: usize = 1024 * 1024;
 /// Chunks read ahead of the apply thread.
 const CHUNKS_IN_FLIGHT_MAX: usize = 4;
-/// Maximum entries applied inline on the Raft thread when both threads have a core. This is roughly the cost of two
-/// context switches.
+/// Maximum entries applied inline on the Raft thread with over two CPUs. They cost about two context switches.
 const INLINE_ENTRIES_MAX: usize = 8;
 /// Maximum virtual time for a simulated snapshot install. It exceeds the simulation's election timeout.
 const SIMULATED_INSTALL_MAX: Duration = Duration::from_millis(400);
@@ -124,7 +123,7 @@ pub(crate) struct AppliedWatermark {
     payload_bytes: AtomicU64,
     /// Snapshots installed since startup.
     snapshots: AtomicU64,
-    waiting: AtomicUsize,
+    waiter_count: AtomicUsize,
     waiters: Mutex<BTreeMap<(u64, u64), completion::Sender<()>>>,
     next_waiter_id: AtomicU64,
 }
@@ -135,14 +134,14 @@ impl AppliedWatermark {
         // Index before term: a reader that sees a term also sees at least its first applied index.
         self.next.fetch_max(position.index + 1, Ordering::SeqCst);
         self.term.fetch_max(position.term, Ordering::SeqCst);
-        if self.waiting.load(Ordering::SeqCst) == 0 {
+        if self.waiter_count.load(Ordering::SeqCst) == 0 {
             return;
         }
         let ready = {
             let mut waiters = self.waiters.lock();
             let later = waiters.split_off(&(position.index + 1, 0));
             let ready = std::mem::replace(&mut *waiters, later);
-            self.waiting.store(waiters.len(), Ordering::SeqCst);
+            self.waiter_count.store(waiters.len(), Ordering::SeqCst);
             ready
         };
         let _batch = Batch::begin();
@@ -183,11 +182,11 @@ impl AppliedWatermark {
         {
             let mut waiters = self.waiters.lock();
             waiters.insert(key, sender);
-            self.waiting.store(waiters.len(), Ordering::SeqCst);
+            self.waiter_count.store(waiters.len(), Ordering::SeqCst);
             // Check again after registering: either we see the new index, or the publisher sees the waiter.
             if self.next.load(Ordering::SeqCst) > index {
                 waiters.remove(&key);
-                self.waiting.store(waiters.len(), Ordering::SeqCst);
+                self.waiter_count.store(waiters.len(), Ordering::SeqCst);
                 return;
             }
         }
@@ -208,7 +207,7 @@ impl Drop for WaiterGuard<'_> {
     fn drop(&mut self) {
         let mut waiters = self.watermark.waiters.lock();
         if waiters.remove(&self.key).is_some() {
-            self.watermark.waiting.store(waiters.len(), Ordering::SeqCst);
+            self.watermark.waiter_count.store(waiters.len(), Ordering::SeqCst);
         }
     }
 }
@@ -218,13 +217,13 @@ enum Job {
     Install { directory: Arc<Path>, applied: AppliedState },
 }
 
-type Done = oneshot::Sender<Result<(), StateMachineError>>;
+type ResultSender = oneshot::Sender<Result<(), StateMachineError>>;
 
 /// Where state machine jobs run.
 enum Execution {
     /// On a dedicated thread, which exits when the last sender is dropped.
     Thread {
-        jobs: mpsc::Sender<(Job, Done)>,
+        jobs: mpsc::Sender<(Job, ResultSender)>,
         /// Jobs queued or running on the thread.
         unfinished: Arc<AtomicUsize>,
         /// Whether the caller may apply inline. See [`StateMachineAdapter::single_member`].
@@ -314,7 +313,7 @@ pub(crate) type RaftNode = openraft::Raft<TypeConfig, StateMachineAdapter>;
 /// Adapts a [`StateMachine`] to openraft.
 pub struct StateMachineAdapter {
     state_machine: Arc<dyn StateMachine>,
-    /// Its first index decides whether the current snapshot is still usable.
+    /// The log's first index decides whether the current snapshot is still usable.
     log: Arc<dyn EntryLog>,
     applier: Arc<Applier>,
     execution: Execution,
@@ -333,7 +332,7 @@ impl StateMachineAdapter {
         counters: Arc<Counters>,
     ) -> io::Result<(Self, std::thread::JoinHandle<()>)> {
         let mut adapter = Self::inline(state_machine, log, watermark, fatal, counters);
-        let (jobs, mut receiver) = mpsc::channel::<(Job, Done)>(CHUNKS_IN_FLIGHT_MAX);
+        let (jobs, mut receiver) = mpsc::channel::<(Job, ResultSender)>(CHUNKS_IN_FLIGHT_MAX);
         let unfinished = Arc::new(AtomicUsize::new(0));
         let applier = adapter.applier.clone();
         let thread = std::thread::Builder::new().name("apply".into()).spawn({
@@ -426,7 +425,7 @@ async fn wait_for_job(result: oneshot::Receiver<Result<(), StateMachineError>>) 
     }
 }
 
-/// Responds to a proposer. If dropped, it reports an unknown outcome.
+/// Responds to a proposer. If dropped without responding, it reports an unknown outcome.
 struct ResponseGuard {
     responder: Option<ApplyResponder<TypeConfig>>,
     position: LogPosition,
@@ -576,7 +575,7 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
 
     /// Returns the latest snapshot. A follower continues from the log after installing it, so a snapshot older than
     /// the first log entry is useless and is rebuilt. That happens if the member crashed between installing a snapshot
-    /// and copying it, or ran an older version that made no copy.
+    /// and saving it as its own latest snapshot, or ran an older version that did not save it.
     async fn get_current_snapshot(
         &mut self,
     ) -> Result<Option<SnapshotOf<TypeConfig, SnapshotFiles>>, io::Error> {

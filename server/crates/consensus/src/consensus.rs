@@ -32,7 +32,7 @@ use crate::error::{
 use crate::leadership::{Leadership, Role};
 use crate::node::{Node, Parts};
 use crate::options::ConsensusOptions;
-use crate::peers::{PeerDirectory, PeerHandler};
+use crate::peers::{PeerResolver, PeerHandler};
 use crate::raft_types::{
     Command, CommittedLeaderId, Membership, Payload, RaftVote, StoredMembership, TypeConfig,
     membership, position_to_log_id,
@@ -46,7 +46,7 @@ use crate::transport::{Connector, Listener, Peers, TcpConnector};
 
 /// A handle to a member's Raft node. It can be cloned and used from any runtime.
 ///
-/// The core has its own thread and runtime, so load on the caller's runtimes does not delay heartbeats.
+/// The core (openraft's event loop) has its own thread and runtime, so the caller's load does not delay heartbeats.
 ///
 /// # Examples
 /// ```no_run
@@ -102,7 +102,7 @@ impl Consensus {
         options: ConsensusOptions,
         log: impl EntryLog,
         state_machine: Arc<dyn StateMachine>,
-        peers: Arc<dyn PeerDirectory>,
+        peers: Arc<dyn PeerResolver>,
         listeners: Vec<TcpListener>,
         handler: Arc<dyn PeerHandler>,
     ) -> Result<Self, StartError> {
@@ -110,7 +110,7 @@ impl Consensus {
             options: options.clone(),
             log: Arc::new(log),
             state_machine,
-            directory: peers,
+            resolver: peers,
             handler: handler.clone(),
             connector: Arc::new(TcpConnector),
             apply_thread: true,
@@ -139,7 +139,7 @@ impl Consensus {
         options: ConsensusOptions,
         log: impl EntryLog,
         state_machine: Arc<dyn StateMachine>,
-        peers: Arc<dyn PeerDirectory>,
+        peers: Arc<dyn PeerResolver>,
         connector: Arc<dyn Connector>,
         listeners: impl FnOnce() -> io::Result<Vec<Box<dyn Listener>>> + Send + 'static,
         handler: Arc<dyn PeerHandler>,
@@ -148,7 +148,7 @@ impl Consensus {
             options: options.clone(),
             log: Arc::new(log),
             state_machine,
-            directory: peers,
+            resolver: peers,
             handler,
             connector,
             apply_thread: true,
@@ -165,7 +165,7 @@ impl Consensus {
         options: ConsensusOptions,
         log: impl EntryLog,
         state_machine: Arc<dyn StateMachine>,
-        peers: Arc<dyn PeerDirectory>,
+        peers: Arc<dyn PeerResolver>,
         connector: Arc<dyn Connector>,
         listeners: Vec<Box<dyn Listener>>,
         handler: Arc<dyn PeerHandler>,
@@ -174,7 +174,7 @@ impl Consensus {
             options: options.clone(),
             log: Arc::new(log),
             state_machine,
-            directory: peers,
+            resolver: peers,
             handler,
             connector,
             apply_thread: false,
@@ -300,7 +300,7 @@ impl Consensus {
     /// Like [`Self::propose`], but only if this member is the leader of `term`.
     ///
     /// # Errors
-    /// [`ProposeError::NotLeader`] if it is not, which is safe to retry. After `Unknown` or `Stopped`, the command may
+    /// [`ProposeError::NotLeader`] otherwise, which is safe to retry. After `Unknown` or `Stopped`, the command may
     /// still be committed.
     pub async fn propose_in_term(
         &self,
@@ -467,15 +467,13 @@ impl Consensus {
         self.quorum_read_index().await
     }
 
-    /// The read index fast path for a single-member cluster. Learners rule it out: they may have applied and served
-    /// more than the leader.
+    /// The read index fast path for a single-member cluster. Not used with learners, which may be ahead in applying.
     ///
     /// Writes are applied here before they are acknowledged, so the applied position is enough, provided it is in the
     /// current term. Entries of earlier terms may have been acknowledged before a restart.
     ///
-    /// The role is a cached copy, and another voter could be added, get elected and commit between two updates. Also,
-    /// a write through a just-removed voter was acknowledged when it was applied there. So the first membership change
-    /// disables the fast path.
+    /// The role is a cached copy, and a new voter could be elected and commit before it is refreshed. Also, a
+    /// just-removed voter may have acknowledged writes not yet applied here. So any membership change disables this.
     fn sole_voter_read_index(&self) -> Option<ReadIndex> {
         let inner = &*self.inner;
         if inner.has_changed_membership.load(Ordering::SeqCst) {
@@ -543,8 +541,8 @@ impl Consensus {
     }
 
     /// Whether a member can be promoted without stalling writes: it has everything the leader's log had one to two
-    /// election timeouts ago. (etcd requires 90% of the leader's index.) Returns `None` if this member is not the
-    /// leader or is not replicating to it.
+    /// election timeouts ago. (etcd requires 90% of the leader's index.) Returns `None` if the local member is not
+    /// the leader or is not replicating to `member`.
     pub fn has_caught_up(&self, member: MemberId) -> Option<bool> {
         if member == self.inner.options.member_id {
             return self.is_leader().then_some(true);
@@ -565,12 +563,12 @@ impl Consensus {
         self.inner.log.verify(throttle)
     }
 
-    /// Whether [`ConsensusOptions::random_seed`] is set.
+    /// Whether this node runs in a simulation, that is, [`ConsensusOptions::random_seed`] is set.
     pub fn is_simulated(&self) -> bool {
         self.inner.options.random_seed.is_some()
     }
 
-    /// State of the log, with all writes so far. Also available after [`Self::shutdown`].
+    /// State of the log, including writes that are not yet synced. Also available after [`Self::shutdown`].
     pub fn log_state(&self) -> LogState {
         self.inner.log.state()
     }
@@ -620,7 +618,7 @@ impl Consensus {
     }
 
     /// Aborts a failed transfer. openraft rejects writes until there is a new leader, so this member steps down and
-    /// campaigns. The others no longer honour the old leader's lease.
+    /// campaigns. The transfer has already cancelled the leader lease on the other members.
     async fn abort_transfer(&self, to: MemberId) {
         let inner = &*self.inner;
         let role = inner.leadership.role();

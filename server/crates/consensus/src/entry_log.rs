@@ -47,7 +47,7 @@ pub trait EntryLog: Send + Sync + 'static {
     fn purge_index_for_size(&self, _max_bytes: u64) -> Option<u64> {
         None
     }
-    /// Flushes what [`EntryLog::save_committed`] has deferred. Called once per heartbeat interval.
+    /// Writes the commit position last passed to [`EntryLog::save_committed`]. Called once per heartbeat interval.
     fn write_hints(&self) {}
     /// Flushes the log and stops its threads.
     fn close(&self);

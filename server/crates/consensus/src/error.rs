@@ -56,7 +56,7 @@ pub enum ProposeError {
     Stopped,
 }
 
-/// A single-member change to the configuration.
+/// A Raft configuration change that affects one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MembershipChange {
     /// Adds a non-voting member.
@@ -96,7 +96,7 @@ pub enum ChangeError {
     /// The change was not committed in time; it may be committed later.
     #[error("the membership change timed out; its outcome is unknown")]
     TimedOut,
-    /// The leader changed during the change. The outcome is unknown.
+    /// Leadership was lost after the entry was appended. The outcome is unknown.
     #[error("the outcome of the membership change is unknown")]
     Unknown,
     /// This member's consensus has stopped. The outcome is unknown.

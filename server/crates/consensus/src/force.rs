@@ -41,19 +41,19 @@ pub fn bootstrap_cluster(
     // A vote without entries is left over from an interrupted bootstrap.
     if state.vote.is_none() {
         let vote = peer::Vote { term: BOOTSTRAP_TERM, member: member_id.0, committed: false };
-        wait(|done| log.save_vote(vote.encode_to_vec().into(), done))?;
+        write_sync(|done| log.save_vote(vote.encode_to_vec().into(), done))?;
     }
     let voters = voters.iter().map(|id| id.0).collect();
     let payload = Payload::blank().with_membership(membership(voters, &[].into()));
     let entry = LogEntry { index: 0, term: BOOTSTRAP_TERM, payload: payload.encoded().clone() };
-    wait(|done| log.append(vec![entry], done))
+    write_sync(|done| log.append(vec![entry], done))
 }
 
 /// Appends a membership entry that makes `member_id` the only voter. Call it before starting the member. `command` is
 /// the application's part of the entry.
 ///
-/// This recovers from permanent quorum loss. The whole log becomes committed: we cannot tell which entries were, and
-/// acknowledged writes must not be lost.
+/// This recovers from permanent quorum loss. The whole log becomes committed, because any entry in it may have been
+/// acknowledged to a client.
 ///
 /// # Errors
 /// An I/O error if the vote cannot be decoded or the log cannot be written. Do not start the member.
@@ -70,7 +70,7 @@ pub fn force_single_member(
     // Use a new term, in which this member cannot have supported a leader of the old cluster.
     let term = state.last.map_or(0, |last| last.term).max(vote_term) + 1;
     let vote = peer::Vote { term, member: member_id.0, committed: false };
-    wait(|done| log.save_vote(vote.encode_to_vec().into(), done))?;
+    write_sync(|done| log.save_vote(vote.encode_to_vec().into(), done))?;
     let payload = Payload::blank()
         .with_normal(Command(command))
         .with_membership(membership([member_id.0].into(), &[].into()));
@@ -79,7 +79,7 @@ pub fn force_single_member(
         term,
         payload: payload.encoded().clone(),
     };
-    wait(|done| log.append(vec![entry], done))
+    write_sync(|done| log.append(vec![entry], done))
 }
 
 /// The last entry in the state machine's store or snapshot.
@@ -109,7 +109,7 @@ pub fn align_log(
         let vote = peer::Vote { term: stored.term, member: member_id.0, committed: false };
         log.save_vote(vote.encode_to_vec().into(), Box::new(drop));
     }
-    // A deposed leader's uncommitted entries may extend past the store.
+    // A deposed leader's uncommitted entries may extend past the store's applied index.
     let is_outdated = state.last.is_some_and(|last| last.term < stored.term);
     if is_outdated && state.last.is_some_and(|last| last.index >= stored.index) {
         log.truncate_after(state.purged, Box::new(drop));
@@ -121,7 +121,7 @@ pub fn align_log(
 }
 
 /// Submits a write to the log and blocks until it is durable.
-fn wait(request: impl FnOnce(Completion)) -> io::Result<()> {
+fn write_sync(request: impl FnOnce(Completion)) -> io::Result<()> {
     let (sender, receiver) = mpsc::sync_channel(1);
     request(Box::new(move |result| {
         // Cannot fail: we block on the receiver below.

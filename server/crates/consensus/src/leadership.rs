@@ -60,7 +60,7 @@ impl Contact {
         *self.voted_at.lock() = Some(Instant::now());
     }
 
-    /// Holds the election timer for `delay`, or until the next granted vote.
+    /// Suspends the election timer for `delay`, or until the next granted vote.
     pub(crate) fn delay_election(&self, delay: Duration) {
         *self.voted_at.lock() = Some(Instant::now() + delay);
     }
@@ -90,7 +90,7 @@ struct LeaderState {
     term: u64,
     since: Option<Instant>,
     active_since: BTreeMap<u64, Instant>,
-    /// Send time of the latest early heartbeat that a quorum acknowledged.
+    /// Send time of the latest early heartbeat (see `send_early_heartbeat` in `node.rs`) that a quorum acknowledged.
     acked_at: Option<Instant>,
     /// Two samples of the last log position. The first is one to two election timeouts old.
     log_ends: [Option<LogPosition>; 2],
@@ -233,7 +233,7 @@ impl Leadership {
         (age <= self.election_timeout).then_some(leader)
     }
 
-    /// Send times of the latest heartbeats that a quorum acknowledged: openraft's, and our early one.
+    /// Send times of the latest heartbeats that a quorum acknowledged: (regular heartbeat, early heartbeat).
     pub(crate) fn quorum_acked_at(&self) -> (Option<InstantOf<TypeConfig>>, Option<Instant>) {
         let openraft = self.data.borrow_watched().last_quorum_acked.map(|at| *at);
         (openraft, self.leader_state.lock().acked_at)
@@ -252,13 +252,13 @@ impl Leadership {
         let acknowledged =
             self.data.borrow_watched().last_quorum_acked.map(|at| openraft::Instant::elapsed(&*at));
         let leader_state = self.leader_state.lock();
-        let elected = leader_state
+        let local_age = leader_state
             .since
             .max(leader_state.acked_at)
             .filter(|_| leader_state.term == term)
             .map(|since| since.elapsed());
-        match (acknowledged, elected) {
-            (Some(acknowledged), Some(elected)) => Some(acknowledged.min(elected)),
+        match (acknowledged, local_age) {
+            (Some(acknowledged), Some(local_age)) => Some(acknowledged.min(local_age)),
             (Some(age), None) | (None, Some(age)) => Some(age),
             // Just elected: the votes count as contact.
             (None, None) => Some(Duration::ZERO),
@@ -309,7 +309,7 @@ impl Leadership {
             leader_state.log_ends = [before, end];
             leader_state.log_end_sampled_at = Some(now);
         }
-        // openraft does not report the log of a leader that is removing itself.
+        // openraft reports no match index for a leader that is removing itself.
         let local_match = data.replication.as_ref().and_then(|all| all.get(&self.member));
         let local_match = local_match.map(|local_match| local_match.map(position));
         let lagging =
@@ -333,8 +333,8 @@ impl Leadership {
         leader_state.active_since.retain(|member, _| heartbeat.contains_key(member));
     }
 
-    /// Whether a member has everything this leader's log had one to two election timeouts ago. Returns `None` if this
-    /// member is not the leader or is not replicating to it.
+    /// Whether a member has everything this leader's log had one to two election timeouts ago. Returns `None` if the
+    /// local member is not the leader or is not replicating to `member`.
     pub(crate) fn is_caught_up(&self, member: MemberId) -> Option<bool> {
         let progress = self.progress().into_iter().find(|peer| peer.id == member)?;
         let leader_state = self.leader_state.lock();

@@ -53,7 +53,7 @@ pub use error::{
 };
 pub use force::{align_log, bootstrap_cluster, force_single_member};
 pub use options::{ConsensusOptions, SNAPSHOT_CATCHUP_ENTRIES_DEFAULT, SNAPSHOT_ENTRIES_DEFAULT};
-pub use peers::{BoxedStream, HandlerError, PeerAddress, PeerDirectory, PeerHandler, PeerStream};
+pub use peers::{BoxedStream, HandlerError, PeerAddress, PeerResolver, PeerHandler, PeerStream};
 pub use recovery::{Recovery, StorageHealth};
 pub use status::{ConsensusStatus, PeerProgress, ReadIndex};
 pub use transport::{

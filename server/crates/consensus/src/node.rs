@@ -24,7 +24,7 @@ use crate::invariants::Invariants;
 use crate::leadership::{Contact, Leadership, Role, lease};
 use crate::log_adapter::LogAdapter;
 use crate::options::ConsensusOptions;
-use crate::peers::{PeerDirectory, PeerHandler};
+use crate::peers::{PeerResolver, PeerHandler};
 use crate::raft_types::{RaftVote, TypeConfig};
 use crate::read_index::ReadIndexRounds;
 use crate::read_index_round::{self, RoundContext};
@@ -41,7 +41,7 @@ use crate::transport::server::PeerServer;
 use crate::transport::snapshot::SnapshotService;
 use crate::transport::{Connector, Listener, Peers};
 
-/// Minimum progress timeout. It allows for one sync on a slow disk.
+/// Lower bound on how long a peer connection may make no progress. Allows for one fsync on a slow disk.
 const PROGRESS_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 /// Cap on the consecutive failed elections that increase the backoff.
 const FAILED_ELECTIONS_MAX: u64 = 4;
@@ -64,7 +64,7 @@ pub(crate) struct Parts {
     pub(crate) options: ConsensusOptions,
     pub(crate) log: Arc<dyn EntryLog>,
     pub(crate) state_machine: Arc<dyn StateMachine>,
-    pub(crate) directory: Arc<dyn PeerDirectory>,
+    pub(crate) resolver: Arc<dyn PeerResolver>,
     pub(crate) handler: Arc<dyn PeerHandler>,
     pub(crate) connector: Arc<dyn Connector>,
     /// Whether to spawn an apply thread. Simulations do not.
@@ -109,8 +109,8 @@ pub(crate) fn raft_config(options: &ConsensusOptions) -> Result<Config, StartErr
     let config = Config {
         cluster_name: format!("{:x}", options.cluster_id),
         enable_tick: false,
-        // openraft uses this as the heartbeat timeout, with one heartbeat in flight. It ignores later responses, so an
-        // idle leader would lose its lease permanently. The transport drops broken connections sooner.
+        // openraft uses this as the heartbeat timeout, with one heartbeat in flight. It ignores late responses, so a
+        // short timeout would cost an idle leader its lease. The transport drops broken connections sooner.
         heartbeat_interval: election * 9 / 10,
         heartbeat_min_interval: Some(suppression),
         election_timeout_min: election * 6 / 5,
@@ -118,7 +118,7 @@ pub(crate) fn raft_config(options: &ConsensusOptions) -> Result<Config, StartErr
         // Handled by `PeriodicWork::check_quorum`.
         quorum_loss_probe_interval: None,
         enable_leader_restore: Some(false),
-        // A member reports lost entries only once that is safe. See `recovery`.
+        // A follower's log may shrink after data loss. The `recovery` module makes that safe.
         allow_log_reversion: Some(true),
         max_payload_entries: APPEND_ENTRIES_MAX,
         snapshot_policy: SnapshotPolicy::Never,
@@ -137,7 +137,7 @@ pub(crate) fn raft_config(options: &ConsensusOptions) -> Result<Config, StartErr
 /// startup is shorter, unless a leader makes contact.
 ///
 /// An election takes two round trips and two syncs. Several leaderless terms suggest that elections need more time, so
-/// each one adds a backoff of 1/2 E to E. It is randomized too, because candidates that start within one message delay
+/// each one adds a backoff of 1/2 E to E. The backoff is random because candidates that start within one message delay
 /// of each other split the vote.
 async fn run_election_timer(
     election_timeout: Duration,
@@ -150,7 +150,7 @@ async fn run_election_timer(
     let election = millis(election_timeout);
     let mut random = Runtime::thread_rng();
     let mut base = election / 4;
-    // When this member last led or campaigned. Votes are given as much time to arrive as heartbeats.
+    // When this member last led or campaigned.
     let mut active_at = Instant::now();
     let mut term_with_leader = leadership.role().term;
     loop {
@@ -171,8 +171,8 @@ async fn run_election_timer(
             let timeout = Duration::from_millis(base + jitter + failed * (election / 2 + jitter));
             let contact_ages =
                 contact.since_leader_contact().into_iter().chain(contact.since_vote());
-            let silence = contact_ages.fold(active_at.elapsed(), Duration::min);
-            let remaining = timeout.saturating_sub(silence);
+            let idle = contact_ages.fold(active_at.elapsed(), Duration::min);
+            let remaining = timeout.saturating_sub(idle);
             if remaining.is_zero() {
                 break;
             }
@@ -207,7 +207,7 @@ impl Node {
         parts: Parts,
         listeners: Vec<Box<dyn Listener>>,
     ) -> Result<Self, StartError> {
-        let Parts { options, log, state_machine, directory, handler, connector, apply_thread } =
+        let Parts { options, log, state_machine, resolver, handler, connector, apply_thread } =
             parts;
         let config = Arc::new(raft_config(&options)?);
         let health =
@@ -235,7 +235,7 @@ impl Node {
         let dialer = Arc::new(Dialer {
             health,
             identity: Identity { cluster_id: options.cluster_id, member_id: options.member_id.0 },
-            directory,
+            resolver,
             handler,
             connector,
             counters: counters.clone(),
@@ -561,10 +561,10 @@ impl PeriodicWork {
     }
 
     /// Check quorum. A leader that can send but not receive would keep its followers from electing a new one. So after
-    /// one election timeout without acknowledgements, it suspends heartbeats for three election timeouts. The first of
-    /// these allows for a heartbeat that is still queued.
+    /// one election timeout without acknowledgements, it suspends heartbeats for three election timeouts. That leaves
+    /// one for a queued heartbeat to arrive, and two for the followers to time out.
     ///
-    /// We count heartbeats, not time: a leader that was paused, as VMs can be, has not tried anything yet.
+    /// Returns whether to send a heartbeat. Counts heartbeats, not time, so a VM pause does not look like quorum loss.
     fn check_quorum(&mut self) -> bool {
         let acked_at = self.leadership.quorum_acked_at();
         if acked_at != self.quorum_acked_at {
@@ -652,14 +652,13 @@ impl PeriodicWork {
         }
     }
 
-    /// Pings the peers to find out whether this member was removed. A learner never campaigns, so it would not find
-    /// out otherwise.
+    /// Pings the peers to find out whether this member was removed. Learners never campaign, so they rely on this.
     fn ping_if_isolated(&mut self) {
         self.peers.prune_removed();
         let Role { is_leader, .. } = self.leadership.role();
         let interval = 2 * self.options.election_timeout;
-        let silent = self.contact.since_leader_contact().is_none_or(|silence| silence > interval);
-        if is_leader || !silent || self.last_ping.elapsed() < interval {
+        let isolated = self.contact.since_leader_contact().is_none_or(|idle| idle > interval);
+        if is_leader || !isolated || self.last_ping.elapsed() < interval {
             return;
         }
         self.last_ping = Instant::now();

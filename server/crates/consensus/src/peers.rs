@@ -43,8 +43,8 @@ impl std::fmt::Display for PeerAddress {
     }
 }
 
-/// The application's replicated member list. It is consulted on every connect, so reads must be cheap.
-pub trait PeerDirectory: Send + Sync + 'static {
+/// Looks up peers in the application's member list. Called on every connect, so reads must be cheap.
+pub trait PeerResolver: Send + Sync + 'static {
     /// A member's peer addresses, tried in order. Empty if unknown.
     fn addresses(&self, member: MemberId) -> Vec<PeerAddress>;
 
@@ -73,9 +73,9 @@ pub trait PeerHandler: Send + Sync + 'static {
         body: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, HandlerError>>;
 
-    /// Takes a connection that does not speak the peer protocol, such as HTTP for `/version` or `/members`. `first`
+    /// Takes a connection that does not speak the peer protocol, such as HTTP for `/version` or `/members`. `prefix`
     /// holds the bytes already read. Called on the Raft thread.
-    fn foreign_connection(&self, first: Bytes, stream: BoxedStream);
+    fn foreign_connection(&self, prefix: Bytes, stream: BoxedStream);
 
     /// A peer reported that this member was removed from the cluster. May be called more than once.
     fn removed(&self);

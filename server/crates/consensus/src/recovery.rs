@@ -1,11 +1,11 @@
 //! Recovery of a member that has lost log entries or its vote.
 //!
-//! Raft assumes that a member remembers what it has acknowledged. One that does not could elect a leader that lacks a committed
-//! entry, or give a deposed leader a quorum. So it goes through two states:
+//! Raft assumes that a member remembers what it has acknowledged. After data loss, it could elect a leader that lacks
+//! a committed entry, or give a deposed leader a quorum. So the member goes through two states:
 //!
-//! 1. [`Recovery::Unconfirmed`]: it rejects every request, and responds to appends with a nonce. A leader that sees the nonce has a
-//!    quorum of the other voters confirm its term, and sends its vote and the end of its log.
-//! 2. [`Recovery::CatchingUp`]: it replicates as usual, but does not campaign, and votes as if its log reached that far.
+//! 1. [`Recovery::Unconfirmed`]: it rejects every request, and responds to appends with a nonce. The leader then
+//!    confirms its term with a quorum of the other voters, and sends the member its vote and last log position.
+//! 2. [`Recovery::CatchingUp`]: it accepts appends but does not campaign, and votes as if its log had that position.
 //!
 //! A member that discarded an intact log still knows its vote and last position, so it starts in the second state.
 
@@ -86,9 +86,9 @@ pub(crate) struct RecoveryGate {
     health: Arc<dyn StorageHealth>,
     log: Arc<dyn EntryLog>,
     fatal: Arc<FatalReporter>,
-    /// Ties a confirmation to this process. One meant for an earlier process may not cover everything that was lost.
+    /// Ties a confirmation to this process. A confirmation from before a restart may not cover all lost entries.
     nonce: u64,
-    /// By this time, any election that an earlier process of this member voted in is over.
+    /// By this time, any election in which this member voted before restarting is over.
     confirmable_at: Instant,
     is_finishing: AtomicBool,
 }
@@ -176,7 +176,7 @@ impl RecoveryGate {
         };
         let response = raft.append_entries(heartbeat).await.map_err(|error| Core(error.into()))?;
         if let AppendEntriesResponse::HigherVote(vote) = response {
-            // Keeping it is safe. The next append reports it, and the leader steps down.
+            // Keeping the higher vote is safe. The next append response reports it, and the leader steps down.
             tracing::info!(%vote, "this member has a newer vote than the confirmed leader");
         }
         self.wait_durable().await?;

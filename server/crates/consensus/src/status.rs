@@ -21,8 +21,8 @@ pub struct ReadIndex {
 pub struct ConsensusStatus {
     /// The current term.
     pub term: Term,
-    /// The leader, or `None` if it is unknown or has been out of contact for an election timeout. On the leader
-    /// itself, that means contact with a quorum.
+    /// The leader, or `None` if it is unknown or has been silent for an election timeout. A leader reports `None` if it
+    /// has had no contact with a quorum for that long.
     pub leader: Option<MemberId>,
     /// Whether this member is the leader. False whenever `leader` is `None`.
     pub is_leader: bool,
@@ -45,10 +45,10 @@ pub struct ConsensusStatus {
 pub struct PeerProgress {
     /// The peer's ID.
     pub id: MemberId,
-    /// Last entry known to be in its log.
+    /// Last entry known to be in the peer's log (Raft's match index).
     pub matched: Option<LogPosition>,
     /// Time since its last response in this term, if any.
     pub last_contact: Option<Duration>,
-    /// How long it has been continuously responsive, or `None` if it is not.
+    /// How long the peer has been continuously responsive, or `None` if it is unresponsive.
     pub active_for: Option<Duration>,
 }

@@ -1,5 +1,4 @@
-//! Internals exported for this crate's tests. They are a separate binary, so the crate is compiled only once for both
-//! them and the server.
+//! Internals exported for the integration tests. Unit tests would require compiling this crate a second time.
 
 use std::io;
 use std::sync::Arc;

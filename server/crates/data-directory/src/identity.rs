@@ -10,7 +10,7 @@ use crate::metadata_file;
 
 const FILE_NAME: &str = "identity.json";
 
-/// Stores a member id as a plain JSON number.
+/// Stores a member ID as a plain JSON number.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "MemberId")]
 struct StoredId(u64);
@@ -21,11 +21,11 @@ pub struct SeedMember {
     /// The member ID.
     #[serde(with = "StoredId")]
     pub id: MemberId,
-    /// The name from the command line.
+    /// The member name.
     pub name: String,
     /// Peer URLs.
     pub peer_urls: Vec<String>,
-    /// Whether it is a learner.
+    /// Whether the member is a learner.
     #[serde(default)]
     pub is_learner: bool,
 }

@@ -2,9 +2,9 @@
 //!
 //! | Problem | Quarantined | Then |
 //! |---|---|---|
-//! | The log has lost its tail | nothing | waits for a confirmed leader |
-//! | The log is corrupt or missing | the log | waits for a confirmed leader |
-//! | The store is corrupt, or its hash differs | store, snapshot and log | catches up; keeps its vote and the end of its log |
+//! | The log has lost its tail | nothing | waits until a quorum of the others confirms a leader |
+//! | The log is corrupt or missing | the log | waits until a quorum of the others confirms a leader |
+//! | The store is corrupt, or its hash differs | store, snapshot and log | catches up; keeps its vote and last log position |
 //! | The store of a single member is corrupt | the store | replays its own snapshot and log, if they are intact |
 //!
 //! The log is discarded with the store, because a leader only sends a snapshot to a member that lacks entries.
@@ -48,7 +48,7 @@ pub enum RepairError {
     Io(#[from] io::Error),
 }
 
-const FORCE_NEW_CLUSTER_ADVICE: &str = "--force-new-cluster would make it the only copy: start without that option so that this member \
+const FORCE_NEW_CLUSTER_ADVICE: &str = "--force-new-cluster would make the corrupt data the only copy: start without that option so that this member \
     repairs itself, use it on an intact member, or salvage the data as docs/self-healing.md describes";
 const WAL_DIRECTORY_ADVICE: &str = "start with the previous --wal-dir, and mount its volume; to have the log rebuilt from the other \
     members, create the directory with an empty file named lock";
@@ -59,9 +59,9 @@ pub struct Storage<'a> {
     pub engines: &'a EngineDirectory,
     /// `<data-dir>/member`.
     pub member_directory: &'a Path,
-    /// The log's disk.
+    /// The file system that holds the Raft log.
     pub disk: &'a dyn Disk,
-    /// The log directory.
+    /// The Raft log (WAL) directory.
     pub log_directory: &'a Path,
     /// Whether `--wal-dir` is set. If so, an empty directory may be an unmounted volume.
     pub is_log_elsewhere: bool,
@@ -104,10 +104,10 @@ impl Storage<'_> {
         let path = self.log_directory.display();
         if self.log_exists && !has_segments(self.disk, self.log_directory)? {
             let reason = format!("the log files in {path} are gone");
-            let was_used = self.disk.open(&self.log_directory.join("lock")).is_ok();
+            let has_lock = self.disk.open(&self.log_directory.join("lock")).is_ok();
             if self.is_forced {
                 self.record_lost_entries(reason)?;
-            } else if (self.is_log_elsewhere || record.is_log_elsewhere) && !was_used {
+            } else if (self.is_log_elsewhere || record.is_log_elsewhere) && !has_lock {
                 return Err(RepairError::Unrepairable { reason, advice: WAL_DIRECTORY_ADVICE });
             } else {
                 health.report(Part::Log, &reason);
@@ -175,7 +175,7 @@ impl Storage<'_> {
             return self.rebuild_locally(intact, part, &reason);
         }
         self.check_repairable(&reason, true)?;
-        // Keep a readable store until a healthy leader is known.
+        // Unless a store repair is scheduled, repair only the log: the store is kept until a healthy leader is known.
         let part = if is_due { part } else { Part::Log };
         let state = intact.map(|log| {
             log.close();
@@ -280,7 +280,7 @@ impl Storage<'_> {
                 fs::rename(&from, &to)?;
             } else if fs::read_dir(&from)?.next().is_some() {
                 return Err(io::Error::other(format!(
-                    "{} is in the way: move it elsewhere",
+                    "{} already exists: move it elsewhere",
                     to.display()
                 )));
             }

@@ -11,7 +11,7 @@ use crate::format::FileError;
 /// Why an import failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {
-    /// The file is corrupt, unreadable or not etcd's. Use another copy.
+    /// The file is corrupt, unreadable or not in etcd's format. Use another copy.
     #[error(transparent)]
     File(#[from] FileError),
     /// The engine failed, or the contents are inconsistent. The message says which.

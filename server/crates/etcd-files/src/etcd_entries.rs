@@ -1,12 +1,12 @@
-//! Translates etcd's log entries into ours.
+//! Translates etcd's log entries into MetaStore's.
 //!
-//! Entries that etcd had logged but not yet applied may have been acknowledged. They are copied to our log with their
-//! index and term, and Raft decides whether they are committed.
+//! Entries that etcd had logged but not yet applied may have been acknowledged. They are copied to our log in order, with
+//! their terms, and Raft decides whether they are committed.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
-use metastore_data_directory::members::Directory;
+use metastore_data_directory::members::MemberList;
 use metastore_proto::internal::{
     ClusterVersionSet, Command, DowngradeInfoSet, LeaseRevokeCommand, MemberPublish, MemberRecord,
     MemberUpdate, MembershipCommand, UserAddCommand, UserChangePasswordCommand, command::Request,
@@ -31,13 +31,13 @@ const REMOVE: i32 = 1;
 const UPDATE: i32 = 2;
 const ADD_LEARNER: i32 = 3;
 
-/// Converts the member directory to a Raft membership.
-pub fn membership_of(directory: &Directory) -> peer::Membership {
+/// Converts the member list to a Raft membership.
+pub fn membership_of(member_list: &MemberList) -> peer::Membership {
     peer::Membership {
         configurations: vec![peer::VoterSet {
-            voters: directory.voters().map(|member| member.id).collect(),
+            voters: member_list.voters().map(|member| member.id).collect(),
         }],
-        members: directory.members.keys().map(|id| id.0).collect(),
+        members: member_list.members.keys().map(|id| id.0).collect(),
     }
 }
 
@@ -54,14 +54,13 @@ pub fn is_cluster_request(entry: &EtcdEntry) -> bool {
     }
 }
 
-/// Translates entries that follow the membership in `directory`, updating it along the way. `lease_ttl_min` is the
-/// minimum lease TTL in seconds.
+/// Translates `entries`, and applies their membership changes to `member_list`. `lease_ttl_min` is in seconds.
 ///
 /// # Errors
 /// [`ImportError::Rejected`] for an entry that is corrupt or has no MetaStore equivalent.
 pub fn translate(
     entries: &[EtcdEntry],
-    directory: &mut Directory,
+    member_list: &mut MemberList,
     lease_ttl_min: i64,
 ) -> Result<Vec<LogEntry>, ImportError> {
     let mut translated = Vec::with_capacity(entries.len());
@@ -71,8 +70,8 @@ pub fn translate(
         let payload = match entry.kind.unwrap_or_default() {
             // A new leader's no-op entry.
             NORMAL if data.is_empty() => peer::EntryPayload::default(),
-            NORMAL => command(request(data, index, lease_ttl_min)?, directory),
-            CONF_CHANGE => conf_change(data, index, directory)?,
+            NORMAL => command_payload(translate_request(data, index, lease_ttl_min)?, member_list),
+            CONF_CHANGE => conf_change(data, index, member_list)?,
             _ => return Err(unsupported_entry(index, "a joint consensus change")),
         };
         translated.push(LogEntry {
@@ -85,22 +84,22 @@ pub fn translate(
     Ok(translated)
 }
 
-/// Wraps a command in an entry, and applies any member update to `directory`.
-fn command(command: Command, directory: &mut Directory) -> peer::EntryPayload {
+/// Wraps a command in an entry, and applies any member update to `member_list`.
+fn command_payload(command: Command, member_list: &mut MemberList) -> peer::EntryPayload {
     match &command.request {
         Some(Request::MemberPublish(publish)) => {
-            if let Some(member) = directory.members.get_mut(&MemberId(publish.id)) {
+            if let Some(member) = member_list.members.get_mut(&MemberId(publish.id)) {
                 member.name.clone_from(&publish.name);
                 member.client_urls.clone_from(&publish.client_urls);
             }
         }
         Some(Request::MemberUpdate(update)) => {
-            if let Some(member) = directory.members.get_mut(&MemberId(update.id)) {
+            if let Some(member) = member_list.members.get_mut(&MemberId(update.id)) {
                 member.peer_urls.clone_from(&update.peer_urls);
             }
         }
         Some(Request::ClusterVersionSet(set)) => {
-            directory.cluster_version = Some(set.version.clone());
+            member_list.cluster_version = Some(set.version.clone());
         }
         _ => {}
     }
@@ -114,7 +113,7 @@ fn unsupported_entry(index: u64, what: &str) -> ImportError {
     ))
 }
 
-fn request(data: Bytes, index: u64, lease_ttl_min: i64) -> Result<Command, ImportError> {
+fn translate_request(data: Bytes, index: u64, lease_ttl_min: i64) -> Result<Command, ImportError> {
     let request = EtcdRequest::read(data)
         .map_err(|error| unsupported_entry(index, &format!("damaged ({error})")))?;
     let has_no_effect = request.has_no_effect();
@@ -131,7 +130,7 @@ fn request(data: Bytes, index: u64, lease_ttl_min: i64) -> Result<Command, Impor
     } else if let Some(compaction) = request.compaction {
         Some(Request::Compaction(compaction))
     } else if let Some(mut grant) = request.lease_grant {
-        // etcd raises a short TTL when it applies the entry.
+        // etcd enforces the minimum TTL when it applies the entry.
         grant.ttl = grant.ttl.max(lease_ttl_min);
         Some(Request::LeaseGrant(grant))
     } else if let Some(revoke) = request.lease_revoke {
@@ -198,7 +197,6 @@ fn v2_request(request: &EtcdV2Request, index: u64) -> Result<Option<Request>, Im
     })))
 }
 
-/// Translates an auth change.
 fn auth_request(request: &EtcdRequest, index: u64) -> Result<Option<Request>, ImportError> {
     let damaged =
         |error: &dyn std::fmt::Display| unsupported_entry(index, &format!("damaged ({error})"));
@@ -248,7 +246,7 @@ fn auth_request(request: &EtcdRequest, index: u64) -> Result<Option<Request>, Im
 fn conf_change(
     data: Bytes,
     index: u64,
-    directory: &mut Directory,
+    member_list: &mut MemberList,
 ) -> Result<peer::EntryPayload, ImportError> {
     let damaged =
         |error: &dyn std::fmt::Display| unsupported_entry(index, &format!("damaged ({error})"));
@@ -267,7 +265,7 @@ fn conf_change(
             let update = MemberUpdate { id, peer_urls: member.peer_urls };
             let update =
                 Command { request: Some(Request::MemberUpdate(update)), ..Command::default() };
-            return Ok(command(update, directory));
+            return Ok(command_payload(update, member_list));
         }
         ADD_VOTER if context.is_promote => Change::Promote(id),
         ADD_VOTER | ADD_LEARNER => {
@@ -277,25 +275,25 @@ fn conf_change(
         _ => return Err(unsupported_entry(index, "a membership change of an unknown kind")),
     };
     // etcd validates a change again when applying it, and a rejected one is a no-op.
-    if directory.check_change(&change, usize::MAX).is_err() {
+    if member_list.check_change(&change, usize::MAX).is_err() {
         return Ok(peer::EntryPayload::default());
     }
     match &change {
-        Change::Add(member) => _ = directory.members.insert(MemberId(id), member.clone()),
+        Change::Add(member) => _ = member_list.members.insert(MemberId(id), member.clone()),
         Change::Promote(_) => {
-            if let Some(member) = directory.members.get_mut(&MemberId(id)) {
+            if let Some(member) = member_list.members.get_mut(&MemberId(id)) {
                 member.is_learner = false;
             }
         }
         Change::Remove(_) | Change::ForceSingle(_) => {
-            directory.members.remove(&MemberId(id));
-            directory.removed.insert(MemberId(id));
+            member_list.members.remove(&MemberId(id));
+            member_list.removed.insert(MemberId(id));
         }
     }
     let membership_command =
         MembershipCommand { origin_member: 0, request_id: 0, change: Some(change) };
     Ok(peer::EntryPayload {
         command: Some(membership_command.encode_to_vec().into()),
-        membership: Some(membership_of(directory)),
+        membership: Some(membership_of(member_list)),
     })
 }

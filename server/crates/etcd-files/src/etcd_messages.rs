@@ -1,7 +1,6 @@
 //! The subset of etcd's stored messages that MetaStore reads and writes.
 //!
-//! Members are JSON in etcd's database, everything else is protobuf. The field numbers and the names
-//! are etcd's.
+//! Members are JSON in etcd's database; everything else is protobuf. Field numbers and JSON names match etcd's.
 
 use bytes::Bytes;
 use metastore_proto::etcdserverpb as pb;
@@ -18,12 +17,12 @@ pub struct StoredLease {
     /// The granted time to live in seconds.
     #[prost(int64, tag = "2")]
     pub ttl: i64,
-    /// Seconds that were left at the last checkpoint; 0: no checkpoint.
+    /// The remaining TTL in seconds at the last checkpoint, or 0 if there was no checkpoint.
     #[prost(int64, tag = "3")]
     pub remaining_ttl: i64,
 }
 
-/// A member in the bucket `members` and in the context of a membership change.
+/// A member as stored in the `members` bucket and in `ConfChange.Context`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StoredMember {
@@ -221,8 +220,8 @@ pub struct EtcdDowngradeInfoSet {
 }
 
 impl EtcdRequest {
-    /// Decodes an entry's data. etcd 3.4 and 3.5 also log bare v2 requests, which are recognizable because their
-    /// method field does not parse as the message with the same tag.
+    /// Decodes an entry's data. etcd 3.4 and 3.5 also log bare v2 requests. Those fail to decode as
+    /// `InternalRaftRequest`, because their field 2 is a string rather than a message.
     ///
     /// # Errors
     /// [`DecodeError`] if the data is neither kind of request. Treat the entry as corrupt.
@@ -303,7 +302,7 @@ pub struct EtcdMemberAttributes {
     pub client_urls: Vec<String>,
 }
 
-/// The JSON context of a membership change.
+/// The JSON in `ConfChange.Context`.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct EtcdConfChangeContext {

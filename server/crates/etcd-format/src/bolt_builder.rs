@@ -57,7 +57,7 @@ impl Layout {
     }
 }
 
-/// Receives a file's pages in order, one at a time or with their overflow pages.
+/// Receives a file's pages in order. Each call passes one page and its overflow pages, if any.
 pub trait PageSink {
     /// Whether the sink needs the bytes. The measuring sink does not.
     const WANTS_BYTES: bool;
@@ -71,9 +71,9 @@ pub trait PageSink {
 
 /// The sink of the first pass.
 #[derive(Debug, Default)]
-pub struct Measured;
+pub struct NullSink;
 
-impl PageSink for Measured {
+impl PageSink for NullSink {
     const WANTS_BYTES: bool = false;
 
     fn write(&mut self, _: &[u8]) -> io::Result<()> {
@@ -100,15 +100,15 @@ pub struct BoltBuilder<S> {
     bucket: Option<OpenBucket>,
 }
 
-impl BoltBuilder<Measured> {
-    /// The first pass.
+impl BoltBuilder<NullSink> {
+    /// Starts the first pass, which computes the [`Layout`] without writing anything.
     pub fn measure() -> Self {
-        Self { pages: Pages::new(Measured), expected: None, buckets: Vec::new(), bucket: None }
+        Self { pages: Pages::new(NullSink), expected: None, buckets: Vec::new(), bucket: None }
     }
 }
 
 impl<S: PageSink> BoltBuilder<S> {
-    /// The second pass, into `sink`.
+    /// Starts the second pass, which writes the file to `sink`.
     ///
     /// # Errors
     /// [`BuildError::Sink`] if the first pages cannot be written.
@@ -168,7 +168,6 @@ impl<S: PageSink> BoltBuilder<S> {
     pub fn finish(mut self) -> Result<Layout, BuildError> {
         self.end_bucket()?;
         self.buckets.sort();
-        // Both passes need the complete bucket entries.
         let mut tree = Tree::default();
         for (name, value) in &self.buckets {
             let entry = Entry::Row { flags: FLAG_BUCKET, value };
@@ -257,7 +256,7 @@ enum Entry<'a> {
     Child(u64),
 }
 
-/// One element; its key and value follow those of the elements before it.
+/// The header of a page element. Keys and values are concatenated in `TreePage::data`, in element order.
 #[derive(Clone, Copy)]
 struct Element {
     key_bytes: usize,
@@ -328,15 +327,15 @@ impl TreePage {
         // A position is the offset from an element to its key.
         let mut position = ELEMENT_BYTES * self.elements.len();
         for element in &self.elements {
-            let at = (position as u32).to_le_bytes();
+            let offset = (position as u32).to_le_bytes();
             let key_bytes = (element.key_bytes as u32).to_le_bytes();
             if kind == KIND_LEAF {
                 into.extend_from_slice(&(element.flags_or_child as u32).to_le_bytes());
-                into.extend_from_slice(&at);
+                into.extend_from_slice(&offset);
                 into.extend_from_slice(&key_bytes);
                 into.extend_from_slice(&(element.value_bytes as u32).to_le_bytes());
             } else {
-                into.extend_from_slice(&at);
+                into.extend_from_slice(&offset);
                 into.extend_from_slice(&key_bytes);
                 into.extend_from_slice(&element.flags_or_child.to_le_bytes());
             }
@@ -354,7 +353,7 @@ struct Level {
     open: TreePage,
 }
 
-/// A tree that grows at its right edge. Level 0 holds the leaves.
+/// A B+ tree that is bulk-loaded in key order. Level 0 holds the leaves.
 #[derive(Default)]
 struct Tree {
     levels: Vec<Level>,
@@ -422,14 +421,14 @@ impl Tree {
         Some(encoded)
     }
 
-    /// Writes what is left and returns the root.
+    /// Writes the buffered pages and returns the root page's id.
     fn finish<S: PageSink>(mut self, pages: &mut Pages<S>) -> Result<u64, BuildError> {
         if self.levels.is_empty() {
             self.levels.push(Level::default());
         }
         let mut level = 0;
         loop {
-            let top = level + 1 == self.levels.len();
+            let is_root_level = level + 1 == self.levels.len();
             let Level { held, open } = std::mem::take(&mut self.levels[level]);
             let (first, last) = match held {
                 Some(held) => rebalance_last_pages(held, open),
@@ -437,7 +436,7 @@ impl Tree {
             };
             if let Some(first) = first {
                 self.write_page(pages, level, &first)?;
-            } else if top {
+            } else if is_root_level {
                 return pages.write(&last, kind(level));
             }
             self.write_page(pages, level, &last)?;

@@ -16,9 +16,9 @@ pub enum FileError {
         /// The underlying error.
         source: io::Error,
     },
-    /// The file has another format. Check the path.
+    /// The file is not in the expected format. Check the path.
     #[error("{} is not a {expected}: {found}", path.display())]
-    Foreign {
+    WrongFormat {
         /// The file.
         path: PathBuf,
         /// The expected kind of file.
@@ -33,7 +33,7 @@ pub enum FileError {
         path: PathBuf,
         /// The offset of the inconsistency.
         offset: u64,
-        /// A description of it.
+        /// A description of the inconsistency.
         what: String,
     },
 }

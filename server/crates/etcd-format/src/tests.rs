@@ -61,7 +61,7 @@ fn assert_round_trip(contents: &Contents) {
     assert_eq!(integrity.problems, Vec::<String>::new());
 }
 
-fn numbered(count: u32, key_bytes: usize, value_bytes: usize) -> BTreeMap<Vec<u8>, Vec<u8>> {
+fn numbered_rows(count: u32, key_bytes: usize, value_bytes: usize) -> BTreeMap<Vec<u8>, Vec<u8>> {
     (0..count)
         .map(|number| {
             let mut key = vec![b'k'; key_bytes];
@@ -87,9 +87,9 @@ fn files_of_every_shape_round_trip() {
         (1, 1, 3_000_000),
     ] {
         let contents = Contents::from([
-            ("a".to_owned(), numbered(count, key_bytes, value_bytes)),
+            ("a".to_owned(), numbered_rows(count, key_bytes, value_bytes)),
             ("b".to_owned(), BTreeMap::new()),
-            ("c".to_owned(), numbered(2, 1, 1)),
+            ("c".to_owned(), numbered_rows(2, 1, 1)),
         ]);
         assert_round_trip(&contents);
     }
@@ -99,7 +99,7 @@ fn files_of_every_shape_round_trip() {
 fn leaf_counts_around_a_branch_split_round_trip() {
     // One row fills a leaf; 100 children fill a branch: the last branch may be left with one child.
     for count in (95..108).chain(195..210) {
-        let contents = Contents::from([("a".to_owned(), numbered(count, 20, 3000))]);
+        let contents = Contents::from([("a".to_owned(), numbered_rows(count, 20, 3000))]);
         assert_round_trip(&contents);
     }
 }
@@ -116,10 +116,10 @@ fn rows_out_of_order_are_rejected() {
 }
 
 #[test]
-fn foreign_files_are_reported() {
+fn non_bbolt_files_are_rejected() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     for (bytes, expected) in
-        [(&b""[..], "it has 0 bytes only"), (&[7; 9000][..], "its magic number is wrong")]
+        [(&b""[..], "it is only 0 bytes long"), (&[7; 9000][..], "its magic number is wrong")]
     {
         let path = save(directory.path(), bytes);
         let error = read(&path).expect_err("no database");
@@ -147,7 +147,6 @@ proptest! {
         assert_round_trip(&contents);
     }
 
-    /// A corrupt file is rejected or reads as something else, but never panics.
     #[test]
     fn corruption_never_panics(
         position in any::<prop::sample::Index>(),
@@ -156,8 +155,8 @@ proptest! {
         should_truncate in any::<bool>(),
     ) {
         let contents = Contents::from([
-            ("key".to_owned(), numbered(400, 17, 60)),
-            ("meta".to_owned(), numbered(5, 3, 9)),
+            ("key".to_owned(), numbered_rows(400, 17, 60)),
+            ("meta".to_owned(), numbered_rows(5, 3, 9)),
         ]);
         let mut bytes = build(&contents);
         let at = position.index(bytes.len());
@@ -215,7 +214,7 @@ mod log {
         let (log, file) = write(directory.path());
         let mut intact = std::fs::read(&file).expect("the file is accessible");
         let end = intact.iter().rposition(|byte| *byte != 0).expect("records") + 1;
-        // etcd preallocates many megabytes, which each corrupted copy would otherwise have.
+        // Drop most of the 64 MiB of preallocated space, so that each corrupted copy is quick to write.
         intact.truncate(end + 4096);
         // Only a checksum can detect a change here.
         let payload = intact.windows(8).position(|part| part == b"{\"id\":7}").expect("a member");

@@ -4,7 +4,7 @@ import { logIn, logOut } from "./api.js";
 import { openDialog, h, table } from "./elements.js";
 import { update } from "./recent.js";
 
-// Each file exports `show(view)`. It may return a function that takes new parameters for the same view.
+// Each file exports `show(view)`. It may return a callback that is invoked when only the URL parameters change.
 const VIEWS = {
   overview: ["Overview", () => import("./overview.js")],
   keys: ["Keys", () => import("./keys.js")],
@@ -19,7 +19,7 @@ const ALARMS = { NOSPACE: "store full", CORRUPT: "data differs" };
 const INTERVALS_MILLISECONDS = { overview: 1000, others: 5000, hidden: 30000 };
 
 const main = document.querySelector("main");
-const problem = document.querySelector("#problem");
+const errorBanner = document.querySelector("#problem");
 const notice = document.querySelector("#notice");
 const session = document.querySelector("#session");
 const settings = fetch("settings.json").then((response) => response.json());
@@ -37,8 +37,8 @@ function reportError(error) {
     promptLogin(user && "Your session has expired.");
     return;
   }
-  problem.hidden = !error;
-  problem.textContent = error?.needsLogin ? "Log in to see this view." : (error?.message ?? "");
+  errorBanner.hidden = !error;
+  errorBanner.textContent = error?.needsLogin ? "Log in to see this view." : (error?.message ?? "");
 }
 
 async function promptLogin(reason = "") {
@@ -73,7 +73,7 @@ async function promptLogin(reason = "") {
     if (current.name !== "overview") reportError({ needsLogin: true });
     return;
   }
-  // The next user must not find text that another one has typed.
+  // Discard the previous user's unsaved input.
   if (previousUser && previousUser !== input.name) {
     for (const dialog of document.querySelectorAll("dialog")) dialog.close();
     document.dispatchEvent(new Event("userchange"));
@@ -90,7 +90,7 @@ function reopen() {
   poll();
 }
 
-// Returns why a view cannot be shown now. Its requests would only time out.
+// Returns an explanation if the view's requests would time out, and otherwise an empty string.
 function unavailableReason(name) {
   if (name === "overview" || name === "maintenance") return "";
   if (!latest.isReady) return "This member serves no clients until it has caught up.";
@@ -104,9 +104,9 @@ async function open() {
   const name = Object.hasOwn(VIEWS, path) ? path : "overview";
   const parameters = new URLSearchParams(query);
   if (current.name === name) {
-    const change = await current.change?.catch(() => null);
-    if (change) {
-      await change(parameters);
+    const navigate = await current.navigate?.catch(() => null);
+    if (navigate) {
+      await navigate(parameters);
       return;
     }
   }
@@ -125,11 +125,11 @@ async function open() {
   main.className = name;
   main.focus();
   if (unavailableReason(name)) {
-    current.isWaiting = true;
+    current.needsRetry = true;
     main.append(h("h1", unavailableReason(name)), h("p", h("a", { href: "#/overview" }, "See what to do")));
     return;
   }
-  current.change = show({
+  current.navigate = show({
     main,
     parameters,
     signal,
@@ -141,8 +141,8 @@ async function open() {
     },
   });
   const opened = current;
-  await current.change.catch((error) => {
-    opened.isWaiting = error.isIndeterminate;
+  await current.navigate.catch((error) => {
+    opened.needsRetry = error.isIndeterminate;
     throw error;
   });
 }
@@ -153,7 +153,7 @@ function openSafely() {
   return open().catch(reportError);
 }
 
-// A ring with one arc for each member, the leader's is the widest. It is also the icon of the tab.
+// Draws a ring with one arc per member, with a thicker arc for the leader. Also used as the favicon.
 function ring(members, colours = []) {
   const length = 100 / members.length;
   const gap = members.length > 1 ? 7 : 0;
@@ -201,7 +201,7 @@ function render() {
     session.textContent = "Log in";
     session.hidden = false;
   }
-  const lost = members.filter(({ isUp }) => !isUp).length;
+  const downCount = members.filter(({ isUp }) => !isUp).length;
   const corruption = members.find(({ corruption }) => corruption)?.corruption;
   const badge = isUnresponsive
     ? "no response"
@@ -213,8 +213,8 @@ function render() {
           ? ALARMS[alarms[0].type]
           : corruption
             ? `storage ${corruption.state}`
-            : lost
-              ? `${lost} down`
+            : downCount
+              ? `${downCount} down`
               : "";
   const name = clusterName(members);
   document.title = [badge, VIEWS[current.name][0], name].filter(Boolean).join(" · ");
@@ -234,21 +234,21 @@ function render() {
 
 async function poll() {
   clearTimeout(timer);
-  const before = latest;
+  const previous = latest;
   try {
     latest = await update();
-    if (before?.isUnresponsive) reportError();
+    if (previous?.isUnresponsive) reportError();
   } catch (error) {
-    // The Overview explains it.
+    // The Overview has its own message for an unresponsive member.
     if (error.needsLogin || !latest || current.name !== "overview") reportError(error);
-    // The next request is anonymous.
+    // Drop the invalid token, so that polling continues anonymously.
     if (error.needsLogin) logOut();
     else latest &&= { ...latest, isUnresponsive: true };
   }
-  if (latest && !before) {
+  if (latest && !previous) {
     await openSafely();
     performance.mark("first view");
-  } else if (latest && current.isWaiting && !latest.isUnresponsive && !unavailableReason(current.name)) {
+  } else if (latest && current.needsRetry && !latest.isUnresponsive && !unavailableReason(current.name)) {
     current.name = null;
     openSafely();
   } else if (latest && current.name) {
@@ -298,15 +298,15 @@ const ACTIONS = {
     ]),
   ),
 };
-let before = "";
+let chordPrefix = "";
 document.addEventListener(
   "keydown",
   (event) => {
     const { key, target } = event;
     if (key === "Escape") target.blur();
     if (event.ctrlKey || event.metaKey || event.altKey || target.closest("input, textarea, select, dialog")) return;
-    const action = ACTIONS[before + key] ?? ACTIONS[key];
-    before = key === "g" ? "g" : "";
+    const action = ACTIONS[chordPrefix + key] ?? ACTIONS[key];
+    chordPrefix = key === "g" ? "g" : "";
     if (!action) return;
     event.preventDefault();
     event.stopImmediatePropagation();
@@ -322,7 +322,7 @@ session.addEventListener("click", () => {
     promptLogin();
     return;
   }
-  // The next user must not find text that this one has not saved.
+  // Log out by reloading, which discards the token and any unsaved input.
   location.reload();
 });
 document

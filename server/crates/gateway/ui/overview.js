@@ -17,7 +17,7 @@ import {
   table,
   time,
 } from "./elements.js";
-import { LEFT, begin, plot } from "./plot.js";
+import { LEFT, firstSampleIndex, plot } from "./plot.js";
 
 const EVENTS_SHOWN = 5;
 const names = (members) => new Intl.ListFormat("en").format(members.map(({ name }) => name));
@@ -28,7 +28,7 @@ function restartStep({ name, host }) {
   const [, pod, namespace] = host?.match(/^([^.]+)\.[^.]+\.([^.]+)\.svc/) ?? [];
   return pod
     ? [
-        `If ${name} is down, the operator restarts it. To find out why it does not:`,
+        `If ${name} is down, the operator restarts it. If it stays down, inspect its Pod:`,
         command(`kubectl describe pod ${pod} -n ${namespace}`),
       ]
     : [`If ${name} is down, restart it${host ? ` on ${host}` : ""}. It catches up automatically.`];
@@ -69,30 +69,30 @@ const RULES = [
         ],
       ],
     ],
-  ({ lost, hasQuorum, isReady }) =>
+  ({ down, hasQuorum, isReady }) =>
     !hasQuorum && [
       "bad",
       "This member cannot reach a quorum.",
-      `It gets no response from ${names(lost)}, so it serves ${isReady ? "only serializable reads, which may be stale" : "no clients yet"}. The other members may still be serving.`,
+      `It gets no response from ${names(down)}, so it serves ${isReady ? "only serializable reads, which may be stale" : "no clients yet"}. The other members may still be serving.`,
       [
-        ["First open the web UI of the other members.", ...memberLinks(lost)],
+        ["First open the web UI of the other members.", ...memberLinks(down)],
         [
           "If they are serving, this member is cut off: fix the network. Do not force a new cluster, which would cause a split brain.",
         ],
-        restartStep(lost[0]),
+        restartStep(down[0]),
         ["Only if you have confirmed that a quorum is permanently lost:", taskLink("recover", "Disaster recovery")],
       ],
     ],
   ...[
     ["bad", "corrupt"],
     ["warn", "being repaired"],
-  ].map(([level, state]) => ({ up, spare }) => {
+  ].map(([level, state]) => ({ up, tolerance }) => {
     const corrupt = up.filter(({ corruption }) => corruption?.state === state);
     return (
       corrupt.length > 0 && [
         level,
         `The storage of ${names(corrupt)} is ${state}.`,
-        spare < 0
+        tolerance < 0
           ? "Too few members are intact, so requests may fail. Damaged data is not served."
           : "The other members are serving all clients. Do not stop or remove any of them.",
         [
@@ -151,20 +151,20 @@ const RULES = [
       `Clients of this cluster can neither write nor read current data: ${stall}`,
       [["Check the source cluster.", command("metastorectl mirror status")]],
     ],
-  ({ stopped, spare }) =>
+  ({ stopped, tolerance }) =>
     stopped.length > 0 && [
       "warn",
       `${names(stopped)} stopped responding at ${time(stopped[0].lastSeen, false)}.`,
-      `A quorum is still available. ${spare > 0 ? `The cluster tolerates ${count(spare, "more failure")}.` : "If one more fails, writes stop."}`,
+      `A quorum is still available. ${tolerance > 0 ? `The cluster tolerates ${count(tolerance, "more failure")}.` : "If one more fails, writes stop."}`,
       [
         restartStep(stopped[0]),
         ["If its disk or machine is lost, replace the member.", taskLink("remove", "Remove it")],
       ],
     ],
-  ({ added }) =>
-    added.length > 0 && [
+  ({ unstarted }) =>
+    unstarted.length > 0 && [
       "warn",
-      `The new member on ${added[0].host} has not started yet.`,
+      `The new member on ${unstarted[0].host} has not started yet.`,
       "A quorum is still available.",
       [
         ["Start it with --initial-cluster-state=existing."],
@@ -232,8 +232,8 @@ function toleratedFailures(members) {
 // Returns the rules that apply, the worst first.
 export function problems(status) {
   const { members, hasQuorum, isUnresponsive } = status;
-  const [lost, up] = [false, true].map((isUp) => members.filter((member) => member.isUp === isUp));
-  const [added, stopped] = [false, true].map((isStarted) => lost.filter((member) => member.isStarted === isStarted));
+  const [down, up] = [false, true].map((isUp) => members.filter((member) => member.isUp === isUp));
+  const [unstarted, stopped] = [false, true].map((isStarted) => down.filter((peer) => peer.isStarted === isStarted));
   const local = up.find(({ id }) => id === status.member);
   const { size: used, quota } = local;
   const isOutOfSpace = status.alarms.some(({ type }) => type === "NOSPACE");
@@ -241,12 +241,12 @@ export function problems(status) {
   return RULES.map((rule) =>
     rule({
       ...status,
-      lost,
-      added,
+      down,
+      unstarted,
       stopped,
       up,
       local,
-      spare: toleratedFailures(members),
+      tolerance: toleratedFailures(members),
       used,
       quota,
       fullDisks,
@@ -306,7 +306,7 @@ const PLOTS = [
 ];
 
 const orDash = (value, text) => (value === null ? "–" : text(value));
-const memberRow = ({ id, name, address, isLocal, isUp, isStarted, isStarting, role, corruption, uptime, ...now }) => [
+const memberRow = ({ id, name, address, isLocal, isUp, isStarted, isStarting, role, corruption, uptime, ...row }) => [
   [
     h("span.swatch"),
     h("strong", name),
@@ -319,17 +319,17 @@ const memberRow = ({ id, name, address, isLocal, isUp, isStarted, isStarting, ro
     isLocal && h("span.soft", " (this member)"),
     facts([address, name !== id && `ID ${id}`]),
   ],
-  now.size === null
+  row.size === null
     ? "–"
-    : now.quota
-      ? [bar(now.size, now.quota, now.size > now.quota * 0.9), `${size(now.size)} of ${size(now.quota)}`]
-      : size(now.size),
-  orDash(now.behind, number),
-  orDash(now.sync, duration),
-  orDash(now.p99, duration),
-  orDash(now.cpu, (cores) => `${number(cores * 100)} %`),
-  orDash(now.memory, size),
-  orDash(now.version, String),
+    : row.quota
+      ? [bar(row.size, row.quota, row.size > row.quota * 0.9), `${size(row.size)} of ${size(row.quota)}`]
+      : size(row.size),
+  orDash(row.behind, number),
+  orDash(row.sync, duration),
+  orDash(row.p99, duration),
+  orDash(row.cpu, (cores) => `${number(cores * 100)} %`),
+  orDash(row.memory, size),
+  orDash(row.version, String),
   orDash(uptime, (seconds) => duration(Math.max(1, seconds))),
 ];
 const HALF_A_DAY_MILLISECONDS = 43200000;
@@ -338,9 +338,9 @@ const eventTime = (at) => (Date.now() - at < HALF_A_DAY_MILLISECONDS ? time(at, 
 export async function show({ main, signal, status, isReadOnly }) {
   let at = null;
   // The highlighted member: the hovered one, or the leader by default.
-  let chosen = null;
+  let selectedId = null;
   const plots = PLOTS.map(plot);
-  const [top, members, span, events, end] = [
+  const [summary, members, title, events, footer] = [
     h("section.verdict", { "aria-live": "polite" }),
     h("section"),
     h("h2"),
@@ -363,18 +363,18 @@ export async function show({ main, signal, status, isReadOnly }) {
   let focus = 0;
   function draw() {
     width = plots[0].element.clientWidth;
-    const first = begin(status);
+    const first = firstSampleIndex(status);
     const times = status.times.slice(first);
     const minutes = Math.round((times.at(-1) - times[0]) / 60000);
     const leader = status.members.findIndex(({ role }) => role === "leader");
     focus = Math.max(
       0,
-      status.members.findIndex(({ id }) => id === chosen),
-      chosen ? 0 : leader,
+      status.members.findIndex(({ id }) => id === selectedId),
+      selectedId ? 0 : leader,
     );
-    span.textContent = at !== null ? `At ${time(times[at])}` : minutes > 1 ? `Last ${minutes} minutes` : "Last minute";
-    for (const [index, one] of plots.entries())
-      one.draw({
+    title.textContent = at !== null ? `At ${time(times[at])}` : minutes > 1 ? `Last ${minutes} minutes` : "Last minute";
+    for (const [index, chart] of plots.entries())
+      chart.draw({
         ...status,
         width,
         first,
@@ -392,44 +392,44 @@ export async function show({ main, signal, status, isReadOnly }) {
     if (members.childElementCount) patch(members.querySelector("tbody"), rows);
     else members.append(next);
   }
-  const last = () => status.times.length - 1 - begin(status);
-  const move = (index) => {
+  const last = () => status.times.length - 1 - firstSampleIndex(status);
+  const moveCursor = (index) => {
     at = index === null ? null : Math.max(0, Math.min(last(), Math.round(index)));
     draw();
   };
   grid.addEventListener("pointermove", ({ target, clientX }) => {
     const box = target.closest("figure svg")?.getBoundingClientRect();
-    move(box ? ((clientX - box.left - LEFT) / (box.width - LEFT)) * last() : null);
+    moveCursor(box ? ((clientX - box.left - LEFT) / (box.width - LEFT)) * last() : null);
   });
-  for (const name of ["pointerleave", "blur"]) grid.addEventListener(name, () => move(null));
+  for (const name of ["pointerleave", "blur"]) grid.addEventListener(name, () => moveCursor(null));
   grid.addEventListener("keydown", (event) => {
     const { key } = event;
-    if (/^Arrow(Left|Right)$/.test(key)) move((at ?? last()) + (key === "ArrowLeft" ? -1 : 1));
+    if (/^Arrow(Left|Right)$/.test(key)) moveCursor((at ?? last()) + (key === "ArrowLeft" ? -1 : 1));
     const member = status.members[focus + { ArrowUp: -1, ArrowDown: 1 }[key]];
     if (!member) return;
     event.preventDefault();
-    chosen = member.id;
+    selectedId = member.id;
     draw();
   });
   members.addEventListener("pointerover", ({ target }) => {
     const row = target.closest("tbody tr");
     if (row) {
-      chosen = status.members[row.rowIndex - 1].id;
+      selectedId = status.members[row.rowIndex - 1].id;
       draw();
     }
   });
 
   function render() {
     const next = h("div", healthSummary(status, isReadOnly));
-    // Only when it differs: screen readers read it aloud.
-    if (top.textContent !== next.textContent) top.replaceChildren(...next.childNodes);
+    // Update only on change, because screen readers announce every update.
+    if (summary.textContent !== next.textContent) summary.replaceChildren(...next.childNodes);
     patch(
       events,
       status.events
         .slice(0, EVENTS_SHOWN)
         .map((event) => h("li", h("time", eventTime(event.at)), h(`span.${event.level}`, event.text))),
     );
-    end.replaceChildren(
+    footer.replaceChildren(
       facts([
         status.keys !== null && count(status.keys, "key"),
         `revision ${number(status.revision)}`,
@@ -442,7 +442,7 @@ export async function show({ main, signal, status, isReadOnly }) {
     );
     draw();
   }
-  main.append(top, members, span, grid, end);
+  main.append(summary, members, title, grid, footer);
   render();
   const resized = new ResizeObserver(() => {
     if (plots[0].element.clientWidth !== width) draw();

@@ -23,7 +23,6 @@ const SMALL_BODY_BYTES_MAX: u64 = 64 << 10;
 /// An oversized body is still drained up to this size, because a client that is still writing does not read the
 /// response.
 const DRAIN_BYTES_MAX: usize = 512 << 20;
-/// Timeout for draining a body.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The body of a request.
@@ -66,7 +65,7 @@ impl RequestBody {
                 length += frame.data_ref().map_or(0, Bytes::len);
             }
         };
-        // A slower client has its connection closed.
+        // On timeout, the rest of the body is left unread.
         let _ = tokio::time::timeout(DRAIN_TIMEOUT, drain).await;
         length
     }
@@ -105,7 +104,7 @@ impl HttpBody for RequestBody {
 pub enum ResponseBody {
     /// A fully buffered body.
     Full {
-        /// The bytes. Taken when they are sent.
+        /// The payload. Empty once it has been sent.
         bytes: Bytes,
         /// Whether trailers with status OK follow.
         has_trailers: bool,
@@ -132,7 +131,7 @@ impl ResponseBody {
         Self::Streaming(body.boxed_unsync())
     }
 
-    /// The body of a successful call, whose chunks are produced on demand. Each holds a clone of `guard`.
+    /// The body of a successful call, whose chunks are produced on demand. Each chunk holds a clone of `guard`.
     pub fn from_chunks(
         chunks: impl Iterator<Item = Bytes> + Send + 'static,
         guard: impl Clone + Send + 'static,

@@ -25,7 +25,7 @@ const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 const STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const GZIP: HeaderValue = HeaderValue::from_static("gzip");
 
-/// Whether the messages of a call may be compressed.
+/// Whether the request declares a `grpc-encoding` other than `identity`.
 pub fn is_compressed<B>(request: &Request<B>) -> bool {
     request
         .headers()

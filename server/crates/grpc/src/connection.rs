@@ -37,8 +37,8 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(300);
 /// Maximum decoded header size of an HTTP/2 request. Tokens are usually the largest headers. HPACK can expand
 /// thousands of times, so a limit is essential.
 const HEADER_LIST_BYTES_MAX: u32 = 64 * 1024;
-/// etcd's default ping interval. TCP keepalive detects dead connections much sooner, so pings this rare are disabled:
-/// they would cost a lock per request.
+/// etcd's default ping interval. At or above it, server pings are disabled: they cost a lock per request, and TCP
+/// keepalive detects dead connections much sooner.
 const PING_INTERVAL_DEFAULT: Duration = Duration::from_secs(2 * 60 * 60);
 /// grpc-go's default, which etcd uses for `--grpc-keepalive-min-time=0`.
 const GRPC_PING_INTERVAL_MIN: Duration = Duration::from_secs(5 * 60);
@@ -61,9 +61,9 @@ pub enum Traffic {
     Both,
     /// gRPC only, because HTTP has its own ports.
     Grpc,
-    /// HTTP of `--listen-client-http-urls`.
+    /// HTTP only (`--listen-client-http-urls`).
     Http,
-    /// Health and metrics of `--listen-metrics-urls`.
+    /// Health and metrics only (`--listen-metrics-urls`).
     Metrics,
 }
 
@@ -99,7 +99,7 @@ pub struct OverTls;
 
 /// Settings of the listener that accepted a connection.
 pub struct ClientEndpoint {
-    /// The traffic that it serves.
+    /// The traffic that the listener serves.
     pub traffic: Traffic,
     /// The TLS configuration, if TLS is accepted.
     pub tls: Option<ServerTls>,
@@ -126,7 +126,7 @@ pub struct ConnectionOptions {
 struct HttpOptions {
     http1: http1::Builder,
     http2: http2::Builder<PollFirst>,
-    /// Minimum interval between client pings. Faster clients are disconnected.
+    /// A client that pings more often than this is disconnected.
     ping_interval_min: Duration,
 }
 
@@ -135,7 +135,7 @@ impl HttpOptions {
         let mut http1 = http1::Builder::new();
         http1
             .timer(TokioTimer::new())
-            // As Go writes them: scripts look for `Content-Type`.
+            // Match Go's header casing, because scripts grep for `Content-Type`.
             .title_case_headers(true)
             .header_read_timeout(HEADER_TIMEOUT);
         let mut http2 = http2::Builder::new(PollFirst);
@@ -389,7 +389,7 @@ async fn serve_http(
 ) -> ConnectionResult {
     let traffic = endpoint.traffic;
     let options = &serving.options;
-    // As in etcd, where a TLS port that also serves HTTP uses net/http rather than grpc-go, and does not police pings.
+    // etcd does not limit pings on a TLS port that also serves HTTP, because it uses net/http there, not grpc-go.
     let enforces_pings =
         protocol == Protocol::Http2 && (tls_extensions.is_none() || traffic == Traffic::Grpc);
     let pings = enforces_pings.then(|| PingEnforcer::new(options.ping_interval_min));
@@ -415,7 +415,7 @@ async fn serve_http(
             stream.serve(run(connection, shut_down, draining)).await
         }
         Protocol::Http1 if traffic == Traffic::Grpc => {
-            Err(io::Error::other("HTTP/1.1 on a port for gRPC"))
+            Err(io::Error::other("HTTP/1.1 on a gRPC-only port"))
         }
         // A nested TLS handshake is invalid, and the HTTP/1.1 parser rejects it.
         Protocol::Http1 | Protocol::Tls => {

@@ -91,8 +91,7 @@ pub fn one_message(message: &impl Message) -> Body {
 pub struct Responses {
     body: ResponseBody,
     received: BytesMut,
-    /// The final status, once received.
-    end: Option<Status>,
+    final_status: Option<Status>,
     ended: bool,
 }
 
@@ -103,7 +102,7 @@ impl Responses {
         Self {
             body,
             received: BytesMut::new(),
-            end: Status::from_header_map(&parts.headers),
+            final_status: Status::from_header_map(&parts.headers),
             ended: false,
         }
     }
@@ -142,7 +141,7 @@ impl Stream for Responses {
             if this.ended {
                 return Poll::Ready(None);
             }
-            if let Some(status) = this.end.take() {
+            if let Some(status) = this.final_status.take() {
                 this.ended = true;
                 return Poll::Ready((status.code() != Code::Ok).then_some(Err(status)));
             }
@@ -150,15 +149,15 @@ impl Stream for Responses {
                 Some(Ok(frame)) => match frame.into_data() {
                     Ok(data) => this.received.extend_from_slice(&data),
                     Err(frame) => {
-                        this.end = frame
+                        this.final_status = frame
                             .trailers_ref()
                             .and_then(Status::from_header_map)
                             .or_else(|| Some(Status::unknown("the call ended without a status")));
                     }
                 },
-                Some(Err(status)) => this.end = Some(status),
+                Some(Err(status)) => this.final_status = Some(status),
                 None => {
-                    this.end = Some(Status::unknown("the call ended without a status"));
+                    this.final_status = Some(Status::unknown("the call ended without a status"));
                 }
             }
         }

@@ -14,7 +14,6 @@ use crate::Keyspace;
 
 /// The maximum interval between periodic compactions.
 const PERIODIC_INTERVAL_MAX: Duration = Duration::from_secs(3600);
-/// How often the revision is sampled per interval.
 const SAMPLES_PER_INTERVAL: u32 = 10;
 /// The interval between compactions in `revision` mode.
 const REVISION_INTERVAL: Duration = Duration::from_secs(300);
@@ -42,7 +41,7 @@ struct Periodic {
     compacted: i64,
     succeeded_at: Duration,
     /// The time from `succeeded_at` until the next compaction.
-    wait: Duration,
+    delay: Duration,
 }
 
 impl Periodic {
@@ -52,7 +51,7 @@ impl Periodic {
             revisions: VecDeque::new(),
             compacted: 0,
             succeeded_at: Duration::ZERO,
-            wait: period,
+            delay: period,
         }
     }
 
@@ -80,10 +79,10 @@ impl Periodic {
     /// The revision to compact to, if a compaction is due at `now`.
     fn due(&mut self, now: Duration) -> Option<i64> {
         let revision = *self.revisions.front()?;
-        if now.saturating_sub(self.succeeded_at) < self.wait || revision == self.compacted {
+        if now.saturating_sub(self.succeeded_at) < self.delay || revision == self.compacted {
             return None;
         }
-        self.wait = self.interval();
+        self.delay = self.interval();
         Some(revision)
     }
 

@@ -6,8 +6,8 @@
 //!                     └──── reads ────► State ◄──── Batch ───────────┘
 //! ```
 //!
-//! [`State`] is the state machine, and [`Keyspace`] serves requests on top of it. A member hosts the keyspace, which
-//! knows nothing of membership, sockets or files.
+//! [`State`] is the state machine, and [`Keyspace`] serves requests on top of it. Membership, sockets and files are
+//! handled by the member that hosts the keyspace.
 
 pub mod alarms;
 pub mod auth;
@@ -216,7 +216,7 @@ impl Keyspace {
         let _ = self.source.set(source);
     }
 
-    /// A reader of the published state.
+    /// A reader of the applied state.
     pub fn reader(&self) -> Arc<Reader> {
         self.state.reader()
     }
@@ -373,7 +373,7 @@ impl Keyspace {
         } else {
             tracing::warn!(
                 ?alarm,
-                "the mirror needs attention, but alarms are not raised on the source cluster"
+                "alarm condition detected, but no alarm is raised while this cluster is a mirror"
             );
         }
         Ok(())

@@ -51,10 +51,10 @@ pub struct ClientLimits {
 impl ClientLimits {
     /// Creates limits on watches, streams and bytes, where 0 means unlimited. Returns `None` if all are 0.
     pub fn new(max: [u64; RESOURCES]) -> Option<Arc<Self>> {
-        (max != [0; RESOURCES]).then(|| Arc::new(Self::with(max)))
+        (max != [0; RESOURCES]).then(|| Arc::new(Self::with_max(max)))
     }
 
-    fn with(max: [u64; RESOURCES]) -> Self {
+    fn with_max(max: [u64; RESOURCES]) -> Self {
         Self { max, used: Mutex::default() }
     }
 
@@ -156,10 +156,10 @@ fn kib(bytes: u64) -> u32 {
 impl ListBudget {
     /// Creates a budget of `max_bytes`. Returns `None` for 0, which means unlimited.
     pub fn new(max_bytes: u64) -> Option<Self> {
-        (max_bytes > 0).then(|| Self::with(max_bytes))
+        (max_bytes > 0).then(|| Self::with_max(max_bytes))
     }
 
-    fn with(max_bytes: u64) -> Self {
+    fn with_max(max_bytes: u64) -> Self {
         let max_kib = kib(max_bytes).max(1);
         Self {
             free_kib: Arc::new(Semaphore::new(max_kib as usize)),
@@ -206,18 +206,17 @@ mod tests {
 
     #[test]
     fn limits_are_per_client_and_released_on_drop() {
-        let limits = Arc::new(ClientLimits::with([2, 0, 100]));
+        let limits = Arc::new(ClientLimits::with_max([2, 0, 100]));
         let (one, two) = (client(1), client(2));
         let mut watches = limits.reservation(one.clone(), Resource::Watches);
-        watches.grow(1).expect("the first");
-        watches.grow(1).expect("the second");
+        watches.grow(1).expect("below the limit");
+        watches.grow(1).expect("at the limit");
         assert_eq!(watches.grow(1), Err(EtcdError::RequestTooManyRequests));
         limits.reserve(&two, Resource::Watches, 1).expect("another client");
         watches.shrink(1);
         watches.grow(1).expect("one was released");
         drop(watches);
         assert!(limits.used.lock().is_empty());
-        // No limit for streams.
         let _streams = limits.reserve(&one, Resource::Streams, 1000).expect("no limit");
         // An oversized request is admitted if the client holds nothing else.
         let large = limits.reserve(&one, Resource::Bytes, 500).expect("nothing else is reserved");
@@ -228,8 +227,8 @@ mod tests {
 
     #[tokio::test]
     async fn lists_wait_for_budget_and_update_the_size_estimate() {
-        let budget = ListBudget::with(100 * 1024);
-        let mut first = budget.reserve(60, 1024).await.expect("room");
+        let budget = ListBudget::with_max(100 * 1024);
+        let mut first = budget.reserve(60, 1024).await.expect("within budget");
         assert_eq!(first.num_permits(), 60);
         let waiting = budget.reserve(60, 1024);
         tokio::pin!(waiting);
@@ -237,14 +236,14 @@ mod tests {
         budget.adjust(&mut first, 60, 60 * 512);
         assert_eq!(budget.bytes_per_key.load(Ordering::Relaxed), 320);
         assert_eq!(first.num_permits(), 30);
-        let second = waiting.await.expect("room");
+        let second = waiting.await.expect("within budget");
         assert_eq!(second.num_permits(), 60);
         drop((first, second));
-        let estimate = budget.reserve(32, 1).await.expect("room");
-        assert_eq!(estimate.num_permits(), 10);
-        drop(estimate);
+        let reservation = budget.reserve(32, 1).await.expect("within budget");
+        assert_eq!(reservation.num_permits(), 10);
+        drop(reservation);
         // An oversized read takes the whole budget.
-        let all = budget.reserve(1 << 40, 1).await.expect("room");
+        let all = budget.reserve(1 << 40, 1).await.expect("within budget");
         assert_eq!(all.num_permits(), 100);
     }
 }

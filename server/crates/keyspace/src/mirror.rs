@@ -35,7 +35,7 @@ pub use self::stall::Stall;
 use self::stall::StallDetector;
 use crate::Keyspace;
 
-/// The row of `meta` that holds the record.
+/// The key of the persisted mirror state in the `meta` table.
 const MIRROR_ROW: &[u8] = b"server/following";
 
 /// The initial `meta` row of a mirror just seeded from a cluster in Raft term `term`.
@@ -59,11 +59,11 @@ pub struct MirrorTracker {
     /// Revisions of the writes that this member has forwarded but not yet reported to the other members.
     pub(crate) forwarded: Mutex<Vec<i64>>,
     stall_detector: StallDetector,
-    /// The last member that offered to lead.
+    /// The last member that requested a leadership transfer because it can reach the source.
     candidate: watch::Sender<MemberId>,
     /// The source endpoint that members should try last, or empty.
     busy_endpoint: ArcSwap<String>,
-    /// The last log index at startup. Leader reports up to it are stale.
+    /// The last log index at startup. Health reports up to this index are stale, and are ignored.
     startup_index: Option<LogIndex>,
 }
 
@@ -125,7 +125,7 @@ impl MirrorTracker {
         self.stall_detector.evaluate(record.as_ref().as_ref(), std::time::Instant::now());
     }
 
-    /// Subscribes to members that offer to lead because they can reach the source.
+    /// Subscribes to leadership transfer requests from members that can reach the source.
     pub fn candidates(&self) -> watch::Receiver<MemberId> {
         self.candidate.subscribe()
     }
@@ -145,7 +145,7 @@ impl MirrorTracker {
         self.is_authoritative.load(Ordering::Acquire)
     }
 
-    /// The stored record, or `None` if this cluster has never been a mirror.
+    /// The persisted mirror state, or `None` if this cluster has never been a mirror.
     pub fn record(&self) -> Option<Record> {
         Option::clone(&self.record.load())
     }
@@ -155,8 +155,8 @@ impl MirrorTracker {
         self.record.load().as_ref().as_ref().map(Record::stage)
     }
 
-    /// Maps the local Raft term to the term that clients see. That must never decrease for the same cluster id, or
-    /// some clients would reject this cluster.
+    /// Maps the local Raft term to the term in response headers, which must never decrease for the same cluster id.
+    /// Otherwise some clients would reject this cluster.
     pub fn term(&self, Term(local_term): Term) -> u64 {
         match &**self.record.load() {
             None => local_term,
@@ -178,10 +178,10 @@ impl MirrorTracker {
     }
 
     /// Waits until a condition on the record holds.
-    pub(crate) async fn until(&self, is_reached: impl Fn() -> bool + Send) {
+    pub(crate) async fn until(&self, condition: impl Fn() -> bool + Send) {
         let mut changed = self.changed.subscribe();
         // Cannot fail: `self` owns the sender.
-        let _ = changed.wait_for(|()| is_reached()).await;
+        let _ = changed.wait_for(|()| condition()).await;
     }
 
     /// Records the revision that readers now see.
@@ -207,7 +207,7 @@ impl MirrorTracker {
         }
     }
 
-    /// The last direct write, if there was one in the past minute.
+    /// The last write that bypassed this cluster and went directly to the source, if within the past minute.
     pub fn last_direct_write(&self) -> Option<DirectWrite> {
         self.direct_writers.lock().last(std::time::Instant::now())
     }
@@ -223,7 +223,7 @@ impl MirrorTracker {
         self.direct_writers.lock().record(mirrored, forwarded, now);
     }
 
-    /// Applies the status in the entry at `index`: the leader's report, the busy endpoint, and any offer to lead.
+    /// Applies the health report, busy endpoint and leadership transfer request of the entry at `index`.
     pub(crate) fn record_status(
         &self,
         applier: &mut Applier,
@@ -278,7 +278,7 @@ impl MirrorTracker {
             }
             None => return false,
         };
-        let is_next = match (record.stage(), step.step()) {
+        let is_valid_transition = match (record.stage(), step.step()) {
             (Stage::Mirroring, Step::Begin) => !step.is_rollback,
             (Stage::Authoritative, Step::Begin) => step.is_rollback,
             (Stage::CuttingOver, Step::Abort) => record.cutover_id == step.cutover_id,
@@ -287,7 +287,7 @@ impl MirrorTracker {
             }
             _ => false,
         };
-        if !is_next {
+        if !is_valid_transition {
             return false;
         }
         if step.step() == Step::Begin {

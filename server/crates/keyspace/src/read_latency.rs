@@ -11,7 +11,7 @@ const WINDOW_READS: u64 = 64;
 /// An exponential moving average of point read latency.
 ///
 /// A runtime thread must not block on the disk, but handing a read to the blocking pool costs more than a cached read.
-/// The recent latency decides which to do.
+/// So reads run inline while the average is low, and on the blocking pool otherwise.
 #[derive(Debug, Default)]
 pub struct ReadLatency {
     average_nanoseconds: AtomicU64,
@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_slow_read_does_not_raise_the_average() {
+    fn only_sustained_latency_counts_as_high() {
         let latency = ReadLatency::default();
         latency.record(Duration::from_millis(2));
         assert!(!latency.is_high());

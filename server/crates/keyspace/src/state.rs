@@ -53,7 +53,7 @@ pub struct StateOptions {
 pub struct State {
     applier: Mutex<Applier>,
     reader: ArcSwap<Reader>,
-    /// Retained so that the counters survive a snapshot install.
+    /// Holds the store's metric counters, which must survive a snapshot install.
     store_options: StoreOptions,
     warning_apply_duration: Duration,
     /// This member's proposals that are waiting to be applied.
@@ -114,7 +114,7 @@ impl State {
         Ok(state)
     }
 
-    /// A reader of the published state.
+    /// A reader of the applied state.
     pub fn reader(&self) -> Arc<Reader> {
         self.reader.load_full()
     }
@@ -192,7 +192,7 @@ pub struct Batch<'a> {
     auth: AuthBatch,
     last_compaction: i64,
     has_compaction: bool,
-    /// Responses to requests of this member.
+    /// The results of this member's own proposals, by request id.
     results: Vec<(u64, Applied)>,
 }
 
@@ -288,12 +288,12 @@ impl<'a> Batch<'a> {
         if !self.state.mirror.is_mirroring() {
             if self.state.mirror.is_authoritative() && !batch.granted_leases.is_empty() {
                 // The source has already acknowledged these grants to a client.
-                let late = MirrorBatch {
+                let late_grants = MirrorBatch {
                     granted_leases: batch.granted_leases.clone(),
                     ..MirrorBatch::default()
                 };
                 // Cannot conflict, because no keys change.
-                let _ = self.applier.apply_mirrored(&late)?;
+                let _ = self.applier.apply_mirrored(&late_grants)?;
             }
             return Ok(Ok(match batch.auth_change {
                 Some(_) => CommandOutput::AuthorityChanged,
@@ -360,8 +360,8 @@ impl WrittenBatch<'_> {
         let Self { state, committed, auth, has_compaction, results } = self;
         state.auth.publish(auth);
         state.update_size();
-        let grew = !committed.events.is_empty() || !committed.lease_changes.is_empty();
-        if grew && !state.alarms.is_full() {
+        let may_have_grown = !committed.events.is_empty() || !committed.lease_changes.is_empty();
+        if may_have_grown && !state.alarms.is_full() {
             state.space.report_if_over_quota();
         }
         state.leases.apply(&committed.lease_changes);

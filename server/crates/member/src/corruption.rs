@@ -36,10 +36,9 @@ const NO_TIMEOUT: Duration = Duration::MAX;
 const SELF_CHECK_DELAY: Duration = Duration::from_secs(5);
 /// Minimum interval after a successful self-check.
 const SELF_CHECK_INTERVAL: Duration = Duration::from_secs(60);
-/// A self-check reads all keys on every member, so the next one waits this many times as long as it took.
+/// A self-check reads all keys on every member, so the interval is at least this multiple of the hashing time.
 const SELF_CHECK_DELAY_FACTOR: u32 = 500;
 
-/// A peer and its hash.
 struct PeerHash {
     member: MemberId,
     hash: Result<HashKv, RequestError>,
@@ -48,9 +47,9 @@ struct PeerHash {
 impl Member {
     /// Fetches the peers' hashes at a revision, concurrently.
     async fn peer_hashes(&self, revision: i64, timeout: Duration) -> Vec<PeerHash> {
-        let directory = self.directory.current();
+        let member_list = self.member_list.current();
         let requests =
-            directory.members.keys().filter(|member| **member != self.replication.member_id).map(
+            member_list.members.keys().filter(|member| **member != self.replication.member_id).map(
                 |member| async move {
                     let hash = self.peer_hash(*member, revision, 0, timeout).await;
                     if let Err(error) = &hash {
@@ -178,7 +177,7 @@ impl Member {
         Ok(evaluate_self_check(&local, self.keyspace.reader().revision(), &hashes, voters.len()))
     }
 
-    /// Compares hashes at the last compaction. Returns the revision if the check was conclusive.
+    /// Compares hashes at the compact revision, if it is above `checked`. Returns that revision if conclusive.
     async fn check_last_compaction(&self, checked: i64) -> Result<Option<i64>, RequestError> {
         let revision = self.keyspace.reader().compact_revision();
         if revision <= checked || revision <= 0 {
@@ -334,7 +333,7 @@ enum SelfCheck {
     Differs(String),
 }
 
-/// `revision` is this member's, after catching up with everything the peers had when they responded.
+/// `revision` is the local revision, read after the peers responded and this member caught up with the leader.
 fn evaluate_self_check(
     local: &HashKv,
     revision: i64,
@@ -342,7 +341,7 @@ fn evaluate_self_check(
     voters: usize,
 ) -> SelfCheck {
     let at = local.hash_revision;
-    // A learner is not among the voters.
+    // Starts at 1 for this member, or at 0 if it is a learner.
     let mut equal = voters - peers.len();
     let mut differences = BTreeMap::<String, usize>::new();
     for peer in peers {
@@ -405,7 +404,7 @@ pub async fn check_self_periodically(member: Arc<Member>) {
                 METRICS.hash_mismatches.inc();
                 tracing::error!(
                     "the members have diverged, and no quorum agrees: compare them with `endpoint hashkv \
-                     --cluster`, and replace the wrong members or restore a snapshot"
+                     --cluster`, and replace the corrupt members or restore a snapshot"
                 );
                 long_delay
             }
@@ -475,7 +474,7 @@ mod tests {
     }
 
     #[test]
-    fn the_minority_is_corrupt() {
+    fn members_outside_the_quorum_are_reported() {
         let local = hash(1, 5);
         let equal = [peer(2, local), peer(3, local)];
         assert_eq!(compare_hashes(LEADER, &local, &equal), Verdict::Equal);
@@ -515,8 +514,8 @@ mod tests {
         let differs = |verdict| matches!(verdict, SelfCheck::Differs(_));
         let error = |error: EtcdError| Err(error.into());
         assert!(differs(evaluate(&[Ok(other), Ok(other)], 3)));
-        let lacking = [error(EtcdError::FutureRev), error(EtcdError::FutureRev)];
-        assert!(differs(evaluate(&lacking, 3)));
+        let behind = [error(EtcdError::FutureRev), error(EtcdError::FutureRev)];
+        assert!(differs(evaluate(&behind, 3)));
         let ahead = HashKv { revision: 11, ..local };
         assert!(differs(evaluate(&[Ok(ahead), Ok(ahead)], 3)));
         assert!(differs(evaluate(&[Ok(other)], 1)), "a learner");
@@ -528,7 +527,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_cannot_be_ahead_of_its_leader() {
+    fn periodic_check_detects_inconsistent_members() {
         let local = hash(1, 5);
         let corrupt = |peer| first_corrupt(LEADER, &local, &local, &[peer]);
         assert_eq!(corrupt(peer(2, local)), None);

@@ -1,6 +1,6 @@
 //! Recent metrics and events of all members, sampled every five seconds.
 //!
-//! Each member stores its own. The member that serves the request gathers them.
+//! Each member stores its own samples. The member that serves `/recent.json` collects them from its peers.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use crate::Member;
 const INTERVAL: Duration = Duration::from_secs(5);
 /// Enough for 15 minutes.
 const SAMPLES_MAX: usize = 181;
-/// Timeout for fetching a peer's samples. They are omitted if it expires.
+/// Timeout for fetching a peer's samples. On timeout, the response omits them.
 const PEER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Unix time, requests per second, p50 and p99 request latency, p99 log sync latency, bytes in use, watchers, CPU cores
@@ -51,14 +51,14 @@ pub(crate) async fn sample_periodically(member: Arc<Member>) {
     event(Level::Info, format!("{id:x} started"));
     let mut ticks = tokio::time::interval(INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut before = Instant::now();
+    let mut sampled_at = Instant::now();
     let mut cpu = cpu_seconds();
     while !member.replication.is_stopping() {
         ticks.tick().await;
         let requests = METRICS.request_duration.recent.take();
         let syncs = LOG_SYNCS.take();
-        let seconds = before.elapsed().as_secs_f64().max(1.0);
-        before = Instant::now();
+        let seconds = sampled_at.elapsed().as_secs_f64().max(1.0);
+        sampled_at = Instant::now();
         let cpu_before = std::mem::replace(&mut cpu, cpu_seconds());
         let reader = member.keyspace.reader();
         let sample = [
@@ -116,7 +116,7 @@ impl Member {
     /// An [`EngineError`] other than corruption, if the key count cannot be read. Return it to the client.
     pub async fn recent(&self, seconds: u32, is_anonymous: bool) -> Result<Value, EngineError> {
         let id = self.replication.member_id;
-        let mut members = self.directory.list();
+        let mut members = self.member_list.list();
         // Until it has joined, a member is not in its own list.
         if members.iter().all(|record| record.id() != id) {
             members.push(MemberRecord { id: id.0, ..MemberRecord::default() });
@@ -135,7 +135,7 @@ impl Member {
         Ok(json!({
             "cluster": format!("{:x}", keyspace.cluster_id()),
             "member": format!("{:x}", self.replication.member_id),
-            "has_joined": self.directory.current().members.contains_key(&id),
+            "has_joined": self.member_list.current().members.contains_key(&id),
             "has_leader": leader.is_some(),
             "leader": leader.filter(|leader| !is_anonymous || *leader == id).map(|id| format!("{id:x}")),
             "etcd_version": version::ETCD_VERSION,
@@ -155,11 +155,11 @@ impl Member {
     }
 
     async fn recent_of(&self, record: &MemberRecord, seconds: u32, is_anonymous: bool) -> Value {
-        let silent = self.replication.contacts.silent_for(record.id());
+        let silent_for = self.replication.contacts.silent_for(record.id());
         let is_local = record.id() == self.replication.member_id;
         let mut record = record.clone();
         if is_local {
-            // They may not be published yet.
+            // The name and client URLs may not be in the member list yet.
             record.name.clone_from(&self.options.name);
             record.client_urls.clone_from(&self.options.client_urls);
         }
@@ -172,7 +172,7 @@ impl Member {
                 recent["events"] = json!([]);
             }
             Some(recent)
-        } else if silent.is_none() && !is_anonymous {
+        } else if silent_for.is_none() && !is_anonymous {
             let request = Bytes::copy_from_slice(&seconds.to_be_bytes());
             let consensus = &self.replication.consensus;
             let call = PeerCall::Recent as u32;
@@ -188,7 +188,7 @@ impl Member {
             "peer_urls": record.peer_urls,
             "client_urls": record.client_urls,
             "is_learner": record.is_learner,
-            "silent_for_seconds": silent.map(|silent| silent.as_secs_f64().round()),
+            "silent_for_seconds": silent_for.map(|silent_for| silent_for.as_secs_f64().round()),
             "recent": recent,
         })
     }

@@ -1,7 +1,7 @@
 //! Reserved disk space, so that a member with a full disk can still restart, delete and compact.
 //!
 //! The reserve is a preallocated file that is deleted at startup if the disk is full. Clients must not use up the
-//! freed space until it can be recreated. See docs/decisions/2026-12-26-disk-reserve.md.
+//! freed space until the reserve can be recreated. See docs/decisions/2026-12-26-disk-reserve.md.
 
 use std::fs::{self, File};
 use std::io;
@@ -58,7 +58,7 @@ fn replenish(member_directory: &Path) -> io::Result<bool> {
     Ok(free < bytes / 4 * 3)
 }
 
-/// Maintains the reserve, and blocks growth of the store unless a quorum has enough space.
+/// Maintains the reserve, and rejects puts while the local disk is nearly full and no quorum has enough space.
 pub async fn maintain(member: Arc<Member>, member_directory: PathBuf) {
     let space = member.keyspace.space();
     let mut has_warned = false;
@@ -72,8 +72,8 @@ pub async fn maintain(member: Arc<Member>, member_directory: PathBuf) {
             false
         });
         space.disk_is_low.store(is_low, Ordering::Relaxed);
-        let disks_are_full = is_low && !quorum_has_space(&member).await;
-        if !space.disks_are_full.swap(disks_are_full, Ordering::Relaxed) && disks_are_full {
+        let quorum_lacks_space = is_low && !quorum_has_space(&member).await;
+        if !space.quorum_lacks_space.swap(quorum_lacks_space, Ordering::Relaxed) && quorum_lacks_space {
             tracing::warn!("the disk is nearly full: rejecting puts until there is space");
         }
         if !member.replication.sleep(INTERVAL).await {

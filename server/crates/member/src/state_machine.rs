@@ -15,7 +15,7 @@ use metastore_consensus::state_machine::{
 };
 use metastore_data_directory::applied_position::{self, APPLIED_KEY};
 use metastore_data_directory::engines::EngineDirectory;
-use metastore_data_directory::members::Directory;
+use metastore_data_directory::members::MemberList;
 use metastore_keyspace::State;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::internal::command::Request;
@@ -27,8 +27,8 @@ use metastore_telemetry::metrics::{self, METRICS};
 use parking_lot::Mutex;
 use prost::Message;
 
-use crate::cluster::MemberDirectory;
-use crate::cluster::directory::is_cluster_request;
+use crate::cluster::SharedMemberList;
+use crate::cluster::member_list::is_cluster_request;
 use crate::{CommandError, check_keyspace};
 
 /// The result of a cluster request: the new member list.
@@ -40,15 +40,14 @@ pub struct StateMachine {
     keyspace: Arc<State>,
     applied: ArcSwap<AppliedState>,
     engines: EngineDirectory,
-    /// The snapshot for followers whose entries have been purged.
+    /// The snapshot for followers that need entries already purged from the log.
     snapshot: Mutex<Option<SnapshotFiles>>,
     /// The members, as of the last applied command.
-    pub directory: Arc<MemberDirectory>,
+    pub member_list: Arc<SharedMemberList>,
     /// Cluster requests waiting for their commands to be applied locally.
     pub pending_requests: PendingRequests<MemberListResult>,
 }
 
-/// A committed entry, decoded.
 struct Entry {
     position: LogPosition,
     payload: Payload,
@@ -64,7 +63,7 @@ enum Payload {
 /// Decodes a message that all members must apply identically.
 ///
 /// # Errors
-/// Fails on malformed input or unknown fields. prost would skip those, and this member would diverge from newer ones.
+/// Fails on malformed input or unknown fields. Skipping fields, as prost does, would diverge from newer members.
 /// Members write a canonical encoding, so unknown fields show up as a shorter re-encoding.
 fn decode_replicated<M: Message + Default>(bytes: Bytes) -> Result<M, CommandError> {
     let length = bytes.len();
@@ -129,12 +128,12 @@ impl Entry {
 
 /// How many of the entries can be applied and published as one batch.
 ///
-/// An auth change gets its own batch. Readers check permissions and then read keys, and must not see one from before
-/// the change and the other from after it.
+/// An auth change gets its own batch. Readers check permissions and then read keys, and both reads must be on the
+/// same side of the change.
 fn batch_len(entries: &[Entry]) -> usize {
     match entries.iter().position(Entry::changes_auth) {
         Some(0) => 1,
-        Some(before) => before,
+        Some(index) => index,
         None => entries.len(),
     }
 }
@@ -157,7 +156,7 @@ impl StateMachine {
             applied: ArcSwap::from_pointee(applied_position::read(&reader)?),
             engines,
             snapshot: Mutex::new(snapshot),
-            directory: Arc::new(MemberDirectory::new(Directory::load(&reader)?)),
+            member_list: Arc::new(SharedMemberList::new(MemberList::load(&reader)?)),
             keyspace,
             pending_requests,
         })
@@ -201,7 +200,7 @@ impl StateMachine {
         let mut state = AppliedState::clone(&self.applied.load());
         let mut responders = Vec::with_capacity(entries.len());
         let mut results = Vec::new();
-        let mut before = Instant::now();
+        let mut started = Instant::now();
         for entry in entries {
             let position = entry.position;
             assert!(
@@ -220,7 +219,7 @@ impl StateMachine {
                     let rejection =
                         match command.request.take_if(|request| is_cluster_request(request)) {
                             Some(request) => {
-                                let members = self.directory.apply(batch.applier(), request);
+                                let members = self.member_list.apply(batch.applier(), request);
                                 let rejection = members.as_ref().err().copied();
                                 if is_local {
                                     results.push((command.request_id, members));
@@ -234,14 +233,14 @@ impl StateMachine {
                                 is_local,
                             )?,
                         };
-                    observe_apply(kind, rejection, &mut before);
+                    observe_apply(kind, rejection, &mut started);
                 }
                 Payload::Membership(command) => {
                     state.membership = memberships
                         .next()
                         .expect("consensus passes one encoding for each membership entry");
                     let (origin, request_id) = (command.origin_member, command.request_id);
-                    let members = self.directory.apply_membership(batch.applier(), command);
+                    let members = self.member_list.apply_membership(batch.applier(), command);
                     if origin == self.member_id.0 {
                         results.push((request_id, Ok(members)));
                     }
@@ -272,7 +271,7 @@ impl StateMachine {
         StateMachineError(error.to_string())
     }
 
-    /// The store's part of the data directory.
+    /// Manages the store and snapshot subdirectories of the data directory.
     pub(crate) const fn engines(&self) -> &EngineDirectory {
         &self.engines
     }
@@ -307,7 +306,7 @@ impl StateMachine {
         self.retain_newer_snapshot(snapshot);
         self.keyspace.replace(engine)?;
         let reader = self.keyspace.reader();
-        self.directory.replace(Directory::load(&reader)?);
+        self.member_list.replace(MemberList::load(&reader)?);
         self.applied.store(Arc::new(applied_position::read(&reader)?));
         Ok(())
     }
@@ -317,10 +316,10 @@ impl StateMachine {
 fn observe_apply(
     kind: Option<metrics::RequestKind>,
     rejection: Option<EtcdError>,
-    before: &mut Instant,
+    started: &mut Instant,
 ) {
     let now = Instant::now();
-    let elapsed = now - std::mem::replace(before, now);
+    let elapsed = now - std::mem::replace(started, now);
     if let Some(kind) = kind {
         let success = matches!(rejection, None | Some(EtcdError::Compacted));
         METRICS.apply_duration.observe(kind, success, elapsed.as_secs_f64());

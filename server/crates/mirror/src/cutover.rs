@@ -8,8 +8,8 @@
 //! ```
 //!
 //! Until END is applied, ABORT and disarming the alarm undo everything. Every acknowledged write precedes the alarm in
-//! the source's log, so its revision is at most the last one. Writes that the source rejected because of the alarm are
-//! executed here.
+//! the source's log, so it is mirrored before END. Writes that the source rejected because of the alarm are
+//! executed on this cluster.
 
 use std::time::{Duration, Instant};
 
@@ -40,9 +40,9 @@ const FAULT_TOLERANT_VOTERS_MIN: usize = 3;
 pub struct CutoverOptions {
     /// The cutover is aborted if it pauses writes for longer than this.
     pub pause_max: Duration,
-    /// Proceed without contacting the source, which is lost. Data that has not been mirrored is lost too.
+    /// Proceed although the source is unreachable. Writes that have not been mirrored are lost.
     pub accepts_data_loss: bool,
-    /// Proceed despite direct writers. They will get errors.
+    /// Proceed although some clients still write directly to the source. Their writes will fail after the cutover.
     pub accepts_direct_writers: bool,
 }
 
@@ -215,7 +215,7 @@ impl Mirror {
         if self.source.endpoint_count() > 1 {
             let announced = self.announce_busy(&endpoint).await;
             announced.map_err(|error| comparison_error(&error))?;
-            // Give all members time to notice.
+            // Give all members time to start avoiding the busy endpoint.
             tokio::time::sleep(2 * HEALTH_CHECK_INTERVAL).await;
         }
         // Hashes only match if both histories start at the same revision.
@@ -345,7 +345,6 @@ impl Mirror {
         outcome.map(|last_revision| CutoverResult { last_revision, pause: started.elapsed() })
     }
 
-    /// Whether this is still the most recent cutover.
     fn is_latest_cutover(&self, cutover_id: u64) -> bool {
         let record = self.keyspace.mirror().record();
         record.is_some_and(|record| record.cutover_id == cutover_id)
@@ -405,8 +404,8 @@ impl Mirror {
         Ok(true)
     }
 
-    /// Aborts a cutover whose leader is gone. Also disarms its alarm again, since a suspended leader may have raised
-    /// it long after the abort.
+    /// Aborts a cutover whose leader is gone. Also disarms the CORRUPT alarm again, since a paused former leader may
+    /// raise it long after the abort.
     pub(crate) async fn abort_orphaned_cutover(&self) -> Result<(), RequestError> {
         let record = self.keyspace.mirror().record().unwrap_or_default();
         let is_active = *self.active_cutover.lock() == Some(record.cutover_id);

@@ -45,14 +45,14 @@ const QUEUED_RESPONSES_MAX: usize = 64;
 const BATCH_BYTES: usize = 1 << 20;
 /// How often the source's identity, compact revision and auth revision are polled.
 const TICK: Duration = Duration::from_secs(1);
-/// Leases are synced every this many ticks.
+/// The lease sync interval, in ticks.
 const LEASE_SYNC_TICKS: u32 = 10;
 /// The replication lag above which the mirror counts as behind.
 const LAG_MAX: Duration = Duration::from_secs(2);
 /// How long a watch may stay silent although the source has changes. etcd takes seconds to fragment a revision of many
 /// megabytes, and longer under load, so the timeout doubles with each retry.
 const WATCH_IDLE_TIMEOUT: Duration = Duration::from_secs(15);
-/// Caps that exponential backoff.
+/// How many times [`WATCH_IDLE_TIMEOUT`] may double.
 const IDLE_TIMEOUT_DOUBLINGS_MAX: u32 = 5;
 /// How many recent revisions are searched for a put to compare with the source.
 const COMPARED_REVISIONS: i64 = 100;
@@ -73,7 +73,7 @@ pub(crate) enum IngestError {
     #[error("{0}")]
     Rejected(String),
     /// The watch failed.
-    #[error("the watch of the source cluster: {0}")]
+    #[error("the watch on the source cluster failed: {0}")]
     Watch(Status),
     /// The configured endpoints belong to a different cluster.
     #[error("--mirror-endpoints point to a different cluster than the source: {0}")]
@@ -116,7 +116,7 @@ impl Mirror {
             let before = role(&status.borrow_and_update());
             let (is_leader, _) = before;
             tokio::select! {
-                () = self.lead(), if is_leader => {}
+                () = self.run_as_leader(), if is_leader => {}
                 () = self.volunteer_as_leader(), if !is_leader => {}
                 () = self.keyspace.mirror().until_authoritative() => {}
                 () = replication.stopped() => return,
@@ -127,7 +127,7 @@ impl Mirror {
     }
 
     /// Mirrors the source and reports the mirror's health until leadership changes.
-    async fn lead(&self) {
+    async fn run_as_leader(&self) {
         let mirror_source = async {
             loop {
                 let next = Instant::now() + RETRY_INTERVAL;
@@ -313,11 +313,11 @@ impl Mirror {
             )));
         }
         if header.member_id == self.keyspace.replication().member_id.0 {
-            return Err(IngestError::WrongCluster("it is this one".to_owned()));
+            return Err(IngestError::WrongCluster("they point to this cluster".to_owned()));
         }
         if header.revision < local_revision {
             return Err(restored_error(&format!(
-                "its revision is {}, and was {local_revision}",
+                "its revision went back from {local_revision} to {}",
                 header.revision
             )));
         }
@@ -352,8 +352,8 @@ impl Mirror {
         Ok(())
     }
 
-    /// Returns the latest change. If it is a tombstone, also returns the latest put, because a missing key is weak
-    /// evidence.
+    /// Returns the latest change. If it is a tombstone, also returns the latest put, because the deleted key
+    /// could be absent from a diverged source too.
     fn last_changes(&self, newest: i64) -> Result<Vec<StoredEvent>, ReadError> {
         let reader = self.keyspace.reader();
         let oldest = reader.compact_revision().max(newest - COMPARED_REVISIONS);
@@ -404,7 +404,7 @@ impl Mirror {
             bytes += response.events.iter().map(event_bytes).sum::<usize>();
             events.extend(response.events);
             next = match response.fragment {
-                // Its last revision may continue in the next response. All earlier ones are complete.
+                // A fragment's last revision may continue in the next response. Earlier revisions are complete.
                 true => {
                     if bytes >= BATCH_BYTES {
                         let last = events.split_off(start_of_last_revision(&events));
@@ -519,25 +519,25 @@ impl Mirror {
 
     /// Copies all users and roles from a snapshot, which is the only way to get the password hashes.
     pub(crate) async fn copy_auth(&self) -> Result<(), IngestError> {
-        let unreadable = |error: &dyn std::fmt::Display| {
-            RequestError::Unknown(format!("users and roles of the source cluster: {error}"))
+        let copy_error = |error: &dyn std::fmt::Display| {
+            RequestError::Unknown(format!("cannot copy the source's users and roles: {error}"))
         };
         let _guard = self.auth_copy_lock.lock().await;
-        let disk = rustix::fs::statvfs(&self.directory).map_err(|error| unreadable(&error))?;
+        let disk = rustix::fs::statvfs(&self.directory).map_err(|error| copy_error(&error))?;
         // Leave room for the log and the store to grow: a member exits when its disk is full.
         let bytes_max = disk.f_bavail * disk.f_frsize / 2;
         let snapshot = self.source.save_snapshot(&self.directory, bytes_max);
         let snapshot = snapshot.await?;
         let rows = tokio::task::spawn_blocking(move || {
             let path = snapshot.path();
-            let digest = digest::check(path).map_err(|error| unreadable(&error))?;
+            let digest = digest::check(path).map_err(|error| copy_error(&error))?;
             if matches!(digest, DigestCheck::Mismatch { .. }) {
-                return Err(unreadable(&"the snapshot arrived corrupt"));
+                return Err(copy_error(&"snapshot checksum mismatch"));
             }
-            let database = BoltFile::open(path).map_err(|error| unreadable(&error))?;
-            auth_rows(&database, &RestoredAuth::Kept).map_err(|error| unreadable(&error))
+            let database = BoltFile::open(path).map_err(|error| copy_error(&error))?;
+            auth_rows(&database, &RestoredAuth::Kept).map_err(|error| copy_error(&error))
         });
-        let rows = rows.await.map_err(|error| unreadable(&error))??;
+        let rows = rows.await.map_err(|error| copy_error(&error))??;
         let rows = rows.into_iter().map(|(key, value): (Bytes, Bytes)| Row { key, value });
         self.propose(MirrorBatch {
             users: Some(UserTable { rows: rows.collect() }),

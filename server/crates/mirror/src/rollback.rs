@@ -4,8 +4,8 @@
 //! revision, so that both have the same history. Then writes are paused, the last revisions are replayed, and this
 //! cluster starts mirroring the target.
 //!
-//! Each transaction is guarded by the previous mod revisions of its keys, so one that is delayed until the target is
-//! already authoritative overwrites nothing.
+//! Each transaction is guarded by the previous mod revisions of its keys, so a delayed transaction cannot overwrite
+//! writes that the target accepts after the rollback.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -52,9 +52,9 @@ const REVOKED_LEASE_TTL: i64 = 600;
 struct Replay<'a> {
     mirror: &'a Mirror,
     cluster_id: u64,
-    /// Its last revision.
+    /// The target's latest revision.
     revision: i64,
-    /// Its leases, which are kept alive until it is authoritative.
+    /// The target's leases, which are kept alive until the rollback ends.
     leases: Arc<Mutex<HashSet<i64>>>,
 }
 
@@ -92,7 +92,7 @@ impl Mirror {
             let steps = replay.finish(cutover_id);
             let outcome = self.switch_authority(begin, pause_max, steps).await;
             if matches!(outcome, Err(CutoverError::Unknown(_))) {
-                // Writes are paused, and otherwise only a new leader would resume them, at the start of its term.
+                // Retry the abort, or writes would stay paused until the next leader election.
                 let replication = self.keyspace.replication();
                 while !replication.is_stopping()
                     && self.step(Step::Abort, cutover_id, 0).await.is_err()
@@ -177,15 +177,15 @@ impl<'a> Replay<'a> {
         let mut min_lag = i64::MAX;
         let mut stalled_rounds = 0;
         while stalled_rounds < STALLED_ROUNDS_MAX {
-            let missing = self.replay_batch().await?;
-            if missing == 0 || (missing >= min_lag && missing <= LAG_REVISIONS_MAX) {
+            let lag = self.replay_batch().await?;
+            if lag == 0 || (lag >= min_lag && lag <= LAG_REVISIONS_MAX) {
                 return Ok(());
             }
-            stalled_rounds = if missing < min_lag { 0 } else { stalled_rounds + 1 };
-            min_lag = min_lag.min(missing);
+            stalled_rounds = if lag < min_lag { 0 } else { stalled_rounds + 1 };
+            min_lag = min_lag.min(lag);
         }
         Err(rejected(format!(
-            "this cluster changes faster than the other one can catch up: at least {min_lag} revisions were missing there"
+            "this cluster changes faster than the other one can catch up: the lag never fell below {min_lag} revisions"
         )))
     }
 

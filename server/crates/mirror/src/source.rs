@@ -51,9 +51,9 @@ const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The cluster being mirrored.
 pub struct SourceCluster {
     cluster: Cluster,
-    next_round: Mutex<Option<Round>>,
-    /// Held by the round in flight.
-    round_lock: tokio::sync::Mutex<()>,
+    next_request: Mutex<Option<RevisionRequest>>,
+    /// Allows only one [`RevisionRequest`] in flight.
+    request_lock: tokio::sync::Mutex<()>,
     weak_self: std::sync::Weak<Self>,
 }
 
@@ -80,7 +80,7 @@ impl Drop for SnapshotFile {
 }
 
 /// One request for the latest revision, shared by concurrent reads.
-type Round = Shared<BoxFuture<'static, Result<i64, EtcdError>>>;
+type RevisionRequest = Shared<BoxFuture<'static, Result<i64, EtcdError>>>;
 
 impl SourceCluster {
     /// Connects lazily. If the source has authentication enabled, the configured user or client certificate must have
@@ -88,8 +88,8 @@ impl SourceCluster {
     pub fn new(cluster: Cluster) -> Arc<Self> {
         Arc::new_cyclic(|weak_self| Self {
             cluster,
-            next_round: Mutex::default(),
-            round_lock: tokio::sync::Mutex::default(),
+            next_request: Mutex::default(),
+            request_lock: tokio::sync::Mutex::default(),
             weak_self: weak_self.clone(),
         })
     }
@@ -167,7 +167,7 @@ impl SourceCluster {
         self.header_at(None).await
     }
 
-    /// Like [`SourceCluster::header`], but tries `endpoint` first, which has then applied the returned revision.
+    /// Like [`SourceCluster::header`], but tries `endpoint` first. The responding member has applied the revision.
     ///
     /// # Errors
     /// `Unavailable` or `Timeout` if the source is unreachable: retry. After an authentication error, fix the credentials.
@@ -217,7 +217,7 @@ impl SourceCluster {
             Err(RequestError::Etcd(EtcdError::Compacted)) => {}
             Err(error) => return Err(error),
         }
-        // No RPC returns it, but a watch that starts too early is cancelled with the compact revision.
+        // A watch that starts at a compacted revision is cancelled, and that response has the compact revision.
         let create = WatchCreateRequest {
             key: Bytes::from_static(MISSING_KEY),
             start_revision: known,
@@ -278,17 +278,17 @@ impl SourceCluster {
 
     /// Gets the latest revision from a request that starts after this call. Concurrent callers share it, as with read
     /// index.
-    fn join_round(&self) -> Round {
-        let mut next = self.next_round.lock();
-        if let Some(round) = &*next {
-            return round.clone();
+    fn batched_revision(&self) -> RevisionRequest {
+        let mut next = self.next_request.lock();
+        if let Some(request) = &*next {
+            return request.clone();
         }
         let weak_self = self.weak_self.clone();
-        let round = async move {
+        let request = async move {
             let source = weak_self.upgrade().ok_or(EtcdError::Stopped)?;
-            let _guard = source.round_lock.lock().await;
-            // Later callers need a later request.
-            source.next_round.lock().take();
+            let _guard = source.request_lock.lock().await;
+            // Callers that arrive from now on need a new request, or they could get a stale revision.
+            source.next_request.lock().take();
             match source.header().await {
                 Ok(header) => Ok(header.revision),
                 Err(RequestError::Etcd(error)) => Err(error),
@@ -298,7 +298,7 @@ impl SourceCluster {
                 }
             }
         };
-        next.insert(round.boxed().shared()).clone()
+        next.insert(request.boxed().shared()).clone()
     }
 
     async fn execute_step(&self, request: Request) -> Result<(CommandOutput, i64), RequestError> {
@@ -316,7 +316,7 @@ impl SourceCluster {
             }
             Request::Txn(request) => invoke!(TXN, request, Txn: TxnResponse),
             Request::Compaction(request) => {
-                // A client that requests a physical compaction waits for this cluster's instead.
+                // With `physical`, the client waits for the local compaction, not for the source's.
                 let request = CompactionRequest { physical: false, ..request };
                 invoke!(COMPACT, request, Compaction: CompactionResponse)
             }
@@ -375,7 +375,7 @@ impl SourceCluster {
             }
             other => {
                 return Err(RequestError::Unknown(format!(
-                    "a request that cannot be forwarded to the source cluster: {other:?}"
+                    "cannot forward this request to the source cluster: {other:?}"
                 )));
             }
         })
@@ -418,8 +418,8 @@ impl Source for SourceCluster {
     }
 
     fn newest_revision(&self) -> BoxFuture<'_, Result<i64, RequestError>> {
-        let round = self.join_round();
-        async move { Ok(round.await?) }.boxed()
+        let request = self.batched_revision();
+        async move { Ok(request.await?) }.boxed()
     }
 
     fn renew_lease(&self, id: i64) -> BoxFuture<'_, Result<i64, RequestError>> {

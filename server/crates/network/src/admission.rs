@@ -9,13 +9,13 @@ use tokio::time::timeout;
 
 /// Descriptors that clients must leave free: etcd's 150 for the log and peers, plus 512 for the store. Capped at half
 /// the limit.
-const RESERVED_FILES: u64 = 150 + 512;
+const RESERVED_DESCRIPTORS: u64 = 150 + 512;
 /// How often a blocked listener checks again.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a listener may be blocked before a warning is logged.
 const WARN_AFTER: Duration = Duration::from_secs(1);
 
-/// Who connects to a listener, in ascending priority. All are blocked before storage runs out of descriptors.
+/// Who connects to a listener, in ascending priority. Every kind leaves some file descriptors free for storage.
 #[derive(Clone, Copy, Debug)]
 pub enum ListenerKind {
     /// Clients, which are untrusted.
@@ -43,7 +43,7 @@ impl ListenerKind {
 
     fn has_capacity(self, listener: &impl AsFd) -> bool {
         let limit = process::open_files_max().unwrap_or(u64::MAX);
-        let reserved = RESERVED_FILES.min(limit / 2);
+        let reserved = RESERVED_DESCRIPTORS.min(limit / 2);
         let reserved = match self {
             Self::Clients => reserved,
             Self::Metrics => reserved * 15 / 16,

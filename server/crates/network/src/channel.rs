@@ -91,7 +91,7 @@ impl Connection {
     /// Sends a request.
     ///
     /// # Errors
-    /// A [`ChannelError`] if the connection fails. If the body was read, the request may have taken effect.
+    /// A [`ChannelError`] if the connection fails. If the request body was consumed, the request may have taken effect.
     pub async fn send(&self, request: Request<Body>) -> Result<Response<Body>, ChannelError> {
         let mut channel = self.open().await?;
         let sent = async { channel.ready().await?.call(request).await };
@@ -133,7 +133,7 @@ fn is_disconnected(error: &(dyn Error + 'static)) -> bool {
     error.is::<ConnectError>() || error.source().is_some_and(is_disconnected)
 }
 
-/// Returns the message of the innermost source.
+/// Returns the message of the innermost error in the `source()` chain.
 fn root_cause(error: &dyn Error) -> ChannelError {
     match error.source() {
         Some(source) => root_cause(source),
@@ -195,11 +195,11 @@ mod tests {
             tokio::spawn(async move { server.write_all(&SETTINGS).await });
         });
         let sent = connection.send(request()).await;
-        assert!(sent.is_err(), "the server has gone");
+        assert!(sent.is_err(), "the server closed the connection");
         let reconnect = async {
             while count.load(Ordering::Relaxed) < 2 {
                 let sent = connection.send(request()).await;
-                assert!(sent.is_err(), "the server has gone");
+                assert!(sent.is_err(), "the server closed the connection");
             }
         };
         let reconnect = tokio::time::timeout(Duration::from_secs(30), reconnect).await;

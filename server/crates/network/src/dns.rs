@@ -1,6 +1,6 @@
 //! Discovery through DNS SRV records.
 //!
-//! The service names are etcd's. The caller decides whether to trust an endpoint.
+//! The service names are etcd's. DNS is unauthenticated, so the caller must validate the endpoints.
 
 use std::fmt;
 
@@ -45,7 +45,7 @@ impl fmt::Display for Target {
 /// Looks up `_<service>._tcp.<domain>` and returns the records sorted by priority.
 ///
 /// # Errors
-/// [`DnsError::Lookup`] without records or a response (retry), or [`DnsError::Resolver`] (fix `resolv.conf`).
+/// [`DnsError::Lookup`] if the query fails or finds nothing (retry), or [`DnsError::Resolver`] (fix `resolv.conf`).
 pub fn lookup<'a>(
     service: &'a str,
     domain: &'a str,

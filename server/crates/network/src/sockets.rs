@@ -90,7 +90,7 @@ impl BoundSocket {
         match address {
             Address::Tcp(requested) => {
                 let socket = bind_tcp(*requested, reuse_port).map_err(|error| {
-                    let reason = reason(&error);
+                    let reason = errno_text(&error);
                     io::Error::new(error.kind(), format!("listen tcp {requested}: bind: {reason}"))
                 })?;
                 let address = socket.local_addr()?.as_socket().unwrap_or(*requested);
@@ -100,7 +100,7 @@ impl BoundSocket {
                 let socket = bind_unix(path).map_err(|error| {
                     io::Error::new(
                         error.kind(),
-                        format!("listen unix {}: bind: {}", path.display(), reason(&error)),
+                        format!("listen unix {}: bind: {}", path.display(), errno_text(&error)),
                     )
                 })?;
                 Ok(Self { address: address.clone(), socket, file: Some(SocketFile(path.clone())) })
@@ -143,8 +143,8 @@ impl BoundSocket {
     }
 }
 
-/// Describes an error the way Go does.
-fn reason(error: &io::Error) -> String {
+/// Formats an OS error the way etcd prints it.
+fn errno_text(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::AddrInUse => "address already in use".to_owned(),
         io::ErrorKind::AddrNotAvailable => "cannot assign requested address".to_owned(),
@@ -158,15 +158,15 @@ fn bind_tcp(requested: SocketAddr, reuse_port: bool) -> io::Result<socket2::Sock
     // Go treats 0.0.0.0 as dual-stack, so etcd clients may connect over IPv6.
     if requested.ip() == IpAddr::from([0, 0, 0, 0]) {
         let dual_stack = SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), requested.port());
-        match bind_one(dual_stack, reuse_port) {
+        match bind_exact(dual_stack, reuse_port) {
             Err(error) if error.kind() != io::ErrorKind::AddrInUse => {}
             result => return result,
         }
     }
-    bind_one(requested, reuse_port)
+    bind_exact(requested, reuse_port)
 }
 
-fn bind_one(address: SocketAddr, reuse_port: bool) -> io::Result<socket2::Socket> {
+fn bind_exact(address: SocketAddr, reuse_port: bool) -> io::Result<socket2::Socket> {
     let socket =
         socket2::Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     // Let a restarted member rebind its port immediately.
@@ -210,7 +210,7 @@ enum Listener {
 
 /// An accepted connection.
 pub enum StreamSocket {
-    /// TCP, with the remote address, which cannot be queried after a reset.
+    /// TCP. The remote address is saved because `getpeername` fails after a connection reset.
     Tcp(TcpStream, SocketAddr),
     /// Over a Unix socket.
     Unix(UnixStream),

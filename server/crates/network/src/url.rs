@@ -3,7 +3,7 @@
 use std::fmt;
 use std::net::IpAddr;
 
-/// An invalid URL, with etcd's texts.
+/// An invalid URL, with the same messages as etcd.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum UrlError {
@@ -208,7 +208,7 @@ pub(crate) fn decode_zone(host: &str) -> String {
     host.replacen("%25", "%", 1)
 }
 
-/// Go's `net.SplitHostPort`: the host loses its brackets, the port may be empty.
+/// Like Go's `net.SplitHostPort`. Strips the brackets from an IPv6 host. The port may be empty.
 pub(crate) fn split_host_port(address: &str) -> Option<(&str, &str)> {
     if let Some(rest) = address.strip_prefix('[') {
         let (host, after) = rest.split_once(']')?;
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_are_sorted_by_text() {
+    fn lists_are_sorted_lexicographically() {
         let urls = ListenUrl::parse_list("http://b:1, http://a:2").expect("valid");
         assert_eq!(join(&urls), "http://a:2,http://b:1");
     }

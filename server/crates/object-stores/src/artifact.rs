@@ -1,5 +1,5 @@
 //! Compression and encryption of stored snapshots. An artifact's suffixes give its format: `.zst` for Zstandard, then
-//! `.age` for age. Both can be read with standard tools.
+//! `.age` for age encryption. Both can be read with standard tools.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -60,19 +60,19 @@ pub async fn download(
         let reader = StreamReader::new(stream.map_err(io::Error::from));
         let mut input = HashingIo::new(SyncIoBridge::new(reader));
         let buffered = BufReader::with_capacity(BUFFER_BYTES, &mut input);
-        let read = read(buffered, &name, key.as_deref(), &mut file);
+        let decoded = read(buffered, &name, key.as_deref(), &mut file);
         // The checksum covers the whole artifact, even if decoding stopped early.
         io::copy(&mut input, &mut io::sink())?;
         let (_, actual) = input.finalize();
         if let Some(expected) = sha256.filter(|expected| *expected != actual) {
             bail!("{name} is damaged: its checksum is {actual} and should be {expected}");
         }
-        read.with_context(|| format!("{name} cannot be read"))
+        decoded.with_context(|| format!("{name} cannot be read"))
     })
     .await?
 }
 
-/// Encodes a snapshot as `name` specifies, and returns the writer. `key` is the output of `age-keygen`.
+/// Compresses and encrypts a snapshot according to the suffixes of `name`. `key` is the output of `age-keygen`.
 ///
 /// # Errors
 /// A missing or invalid key if `name` requires one, or an I/O error. Discard the output.
@@ -137,7 +137,7 @@ fn identities(key: Option<&str>) -> anyhow::Result<IdentityFile<age::NoCallbacks
         )
     })?;
     IdentityFile::from_buffer(key.as_bytes())
-        .context("the key is not the output of age-keygen, with AGE-SECRET-KEY; check --age-key-file, or age.key in the Secret")
+        .context("the key is not an age identity (AGE-SECRET-KEY-..., from age-keygen); check --age-key-file, or age.key in the Secret")
 }
 
 /// Counts and hashes the bytes that pass through.

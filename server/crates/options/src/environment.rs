@@ -1,4 +1,4 @@
-//! Options from the environment: `ETCD_…` for etcd's, `METASTORE_…` for our own.
+//! Environment variables: `ETCD_…` for etcd's options, `METASTORE_…` for MetaStore-specific ones.
 
 use super::options::{FLAGS_THAT_BECAME_GATES, OPTIONS};
 use super::settings::{Settings, Target};

@@ -5,7 +5,7 @@ use std::fmt;
 
 use metastore_proto::parse_boolean;
 
-/// An invalid `--feature-gates`, with etcd's texts.
+/// An invalid `--feature-gates` value, with the same messages as etcd.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum GateError {
@@ -22,7 +22,7 @@ pub enum GateError {
 pub struct FeatureGate {
     /// Its name on the command line.
     pub name: &'static str,
-    /// True for ALPHA, false for BETA: decides which of `AllAlpha` and `AllBeta` covers it.
+    /// Whether the gate is alpha (covered by `AllAlpha`) or beta (covered by `AllBeta`).
     pub is_alpha: bool,
     /// Its value when it is not set.
     pub default: bool,
@@ -47,7 +47,7 @@ const fn gate(
     FeatureGate { name, is_alpha, default, meaning, has_effect: true }
 }
 
-/// The gates of etcd 3.7, by name.
+/// The gates of etcd 3.7, sorted by name.
 pub const FEATURE_GATES: &[FeatureGate] = &[
     gate(
         "CompactHashCheck",
@@ -59,13 +59,13 @@ pub const FEATURE_GATES: &[FeatureGate] = &[
         "FastLeaseKeepAlive",
         false,
         true,
-        "off: a renewal waits until everything committed is applied",
+        "if disabled, a lease renewal waits until all committed entries are applied",
     ),
     gate(
         "InitialCorruptCheck",
         true,
         false,
-        "a member compares its data with the others' before it serves; kubeadm sets it",
+        "a member compares its data with its peers before serving clients; kubeadm enables this gate",
     ),
     gate(
         "LeaseCheckpoint",
@@ -181,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gates_are_read_as_etcd_reads_them() {
+    fn gates_are_parsed_as_in_etcd() {
         let gates =
             FeatureGates::parse("InitialCorruptCheck=true, CompactHashCheck=false").expect("valid");
         assert!(gates.is_enabled("InitialCorruptCheck"));

@@ -3,7 +3,7 @@
 use super::options::OPTIONS;
 use super::value::Kind;
 
-/// The Jaro similarity above which clap suggests a name, too.
+/// The Jaro similarity above which a flag is suggested. clap uses the same threshold.
 const SIMILARITY_MIN: f64 = 0.7;
 
 /// Suggests the most similar flag, if there is one.

@@ -12,7 +12,7 @@ use super::tls;
 pub struct MirrorSettings {
     /// `--mirror-endpoints`: URLs, or `host:port`.
     pub endpoints: Vec<String>,
-    /// `--mirror-cacert`, `--mirror-cert` and `--mirror-key`. `None`: none of them is given.
+    /// `--mirror-cacert`, `--mirror-cert` and `--mirror-key`, or `None` if no CA or certificate is set.
     pub tls: Option<TlsSettings>,
     /// `--mirror-user` and `--mirror-password-file`.
     pub user: Option<(String, PathBuf)>,

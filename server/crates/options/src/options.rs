@@ -2,7 +2,7 @@
 //!
 //! Flags, environment variables, configuration file keys, `--help`, the reference page and the startup dump are all
 //! derived from it. Names, kinds and defaults are those of etcd 3.7, because manifests, operators and scripts rely on
-//! them. An option's status says what it does here.
+//! them. [`Status`] records whether MetaStore implements an option.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -76,9 +76,9 @@ impl Group {
 /// Support for an option.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
-    /// It works.
+    /// Implemented.
     Used,
-    /// It is accepted and changes nothing, because MetaStore has no use for it; the text explains why.
+    /// Accepted but has no effect, for the given reason.
     Ignored(&'static str),
     /// A non-default value is rejected, because silently ignoring it would be unsafe.
     Unsupported(&'static str),
@@ -91,7 +91,7 @@ pub struct OptionSpec {
     pub name: &'static str,
     /// The kind of its value.
     pub kind: Kind,
-    /// The default, as the command line would write it.
+    /// The default, in command-line syntax.
     pub default: &'static str,
     /// The unit, where the kind does not imply it.
     pub unit: &'static str,
@@ -218,19 +218,15 @@ const fn legacy(name: &'static str, kind: Kind) -> OptionSpec {
     OptionSpec::new(Group::Unsafe, name, kind, "", "").ignored(LEGACY)
 }
 
-/// Default number of revisions per compaction batch.
 const DEFAULT_COMPACTION_BATCH_LIMIT: usize = 1000;
-/// Default delay between compaction batches.
 const DEFAULT_COMPACTION_SLEEP: Duration = Duration::from_millis(10);
-/// Default interval of progress notifications.
 const DEFAULT_PROGRESS_INTERVAL: Duration = Duration::from_secs(600);
 /// Minimum interval of progress notifications, so that they do not crowd out events.
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
-/// Default threshold of slow unary requests.
-const DEFAULT_WARNING_UNARY: Duration = Duration::from_millis(300);
+const DEFAULT_SLOW_REQUEST_THRESHOLD: Duration = Duration::from_millis(300);
 /// Shortest interval of the server's pings, as in Go's gRPC.
 const KEEPALIVE_INTERVAL_MIN: Duration = Duration::from_secs(1);
-/// More threads than cores only cost memory.
+/// The cap on `--client-threads`. Excess threads only waste memory.
 const CLIENT_THREADS_MAX: usize = 256;
 
 fn positive(number: u64) -> Option<u64> {
@@ -259,7 +255,7 @@ fn compaction_batch_limit(revisions: i64) -> usize {
     }
 }
 
-/// Each client thread generates more than a core's worth of consensus and storage work, so the default is one per two cores.
+/// Defaults to half the cores, because each client thread causes over a core's worth of Raft and storage work.
 fn client_threads(threads: usize) -> usize {
     match threads {
         0 => std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2)),
@@ -323,9 +319,9 @@ options! {
     listen_client_http_urls: Vec<ListenUrl> = O::new(G::Member, "listen-client-http-urls", K::Urls, "", "URLs to listen on for HTTP only; --listen-client-urls then serves only gRPC.")
         .empty("HTTP is served on --listen-client-urls");
     _ = O::new(G::Member, "max-snapshots", K::Unsigned, "5", "Snapshot files to keep.")
-        .ignored("there are no snapshot files beside the store");
-    _ = O::new(G::Member, "max-wals", K::Unsigned, "5", "Log files to keep.")
-        .ignored("the log keeps what --snapshot-catchup-entries asks for and recycles the rest");
+        .ignored("old snapshot files are not retained");
+    _ = O::new(G::Member, "max-wals", K::Unsigned, "5", "WAL files to keep.")
+        .ignored("Raft log retention is controlled by --snapshot-catchup-entries");
     memory_mlock: bool = O::new(G::Member, "memory-mlock", K::Boolean, "false", "Keep the process's memory from being swapped out; needs `ulimit -l unlimited` or CAP_IPC_LOCK.");
     quota_backend_bytes: Option<u64> [quota] = O::new(G::Member, "quota-backend-bytes", K::Signed, "0", "Store size above which writes are rejected until space is freed.")
         .unit("bytes")
@@ -409,7 +405,7 @@ options! {
     client_key_file: Option<PathBuf> = O::new(G::Security, "client-key-file", K::Text, "", "Private key of --client-cert-file.").in_file("client-transport-security.client-key-file");
     client_crl_file: Option<PathBuf> = O::new(G::Security, "client-crl-file", K::Text, "", "Revocation list for client certificates.").in_file("client-transport-security.crl-file");
     client_cert_allowed_hostname: Vec<String> = O::new(G::Security, "client-cert-allowed-hostname", K::List, "", "Allowed host names in client certificates.").in_file("client-transport-security.allowed-hostname");
-    client_cert_allowed_cn: Vec<String> = O::new(G::Security, "client-cert-allowed-cn", K::List, "", "Allowed common names in client certificates. etcd only supports this in the file.").in_file("client-transport-security.allowed-cn");
+    client_cert_allowed_cn: Vec<String> = O::new(G::Security, "client-cert-allowed-cn", K::List, "", "Allowed common names in client certificates. etcd only supports this in the configuration file.").in_file("client-transport-security.allowed-cn");
     trusted_ca_file: Option<PathBuf> = O::new(G::Security, "trusted-ca-file", K::Text, "", "CA bundle for verifying client certificates.").in_file("client-transport-security.trusted-ca-file");
     auto_tls: bool = O::new(G::Security, "auto-tls", K::Boolean, "false", "Use self-signed certificates for client TLS.").in_file("client-transport-security.auto-tls");
     peer_cert_file: Option<PathBuf> = O::new(G::Security, "peer-cert-file", K::Text, "", "Server certificate for peer connections.").in_file("peer-transport-security.cert-file");
@@ -433,22 +429,22 @@ options! {
         .empty("every host");
     // Auth
     auth_token: String = O::new(G::Auth, "auth-token", K::Text, "simple", "Token type: 'simple', or 'jwt,sign-method=…,pub-key=…,priv-key=…,ttl=…'.");
-    bcrypt_cost: u64 = O::new(G::Auth, "bcrypt-cost", K::Unsigned, "10", "Cost of password hashes, 4 to 31; each step doubles their time.");
+    bcrypt_cost: u64 = O::new(G::Auth, "bcrypt-cost", K::Unsigned, "10", "The bcrypt cost for passwords, 4 to 31; each increment doubles the hashing time.");
     auth_token_ttl: Duration [Duration::from_secs] = O::new(G::Auth, "auth-token-ttl", K::Unsigned, "300", "TTL of a simple token after its last use.").unit("s").empty("0 = 300");
     // Monitoring
     enable_pprof: bool = O::new(G::Monitoring, "enable-pprof", K::Boolean, "false", "Serve CPU and heap profiles under /debug/pprof/.");
     extensive_metrics: bool [|metrics: String| metrics == "extensive"] = O::new(G::Monitoring, "metrics", K::Text, "basic", "'basic', or 'extensive' for histograms of gRPC calls.");
     listen_metrics_urls: Vec<ListenUrl> = O::new(G::Monitoring, "listen-metrics-urls", K::Urls, "", "Additional URLs to listen on for health and metrics only.")
-        .empty("they are served with the other HTTP endpoints only");
+        .empty("no dedicated listener");
     // Logging
-    logger: String = O::new(G::Logging, "logger", K::Text, "zap", "Only 'zap': structured lines.");
+    logger: String = O::new(G::Logging, "logger", K::Text, "zap", "Only 'zap' (structured logging) is supported.");
     log_outputs: Vec<String> = O::new(G::Logging, "log-outputs", K::Set, "default", "Where to log: 'default', 'stderr', 'stdout' or paths of files.");
     log_level: String = O::new(G::Logging, "log-level", K::Text, "info", "debug, info, warn, error, panic or fatal.");
     log_format: String = O::new(G::Logging, "log-format", K::Text, "json", "json or console.");
     enable_log_rotation: bool = O::new(G::Logging, "enable-log-rotation", K::Boolean, "false", "Rotate the log file: --log-outputs must name exactly one file.");
     log_rotation_config_json: String = O::new(G::Logging, "log-rotation-config-json", K::Text, "{\"maxsize\": 100, \"maxage\": 0, \"maxbackups\": 0, \"localtime\": false, \"compress\": false}", "Rotation settings: file size in megabytes, days and number of old files to keep, and whether to compress them.")
-        .empty("0: 100 megabytes, forever, all");
-    warning_unary_request_duration: Duration [|time: Option<Duration>| time.unwrap_or(DEFAULT_WARNING_UNARY)] = O::new(G::Logging, "warning-unary-request-duration", K::Duration, "300ms", "Unary requests that take longer are logged.");
+        .empty("100 megabytes per file, and old files are never deleted");
+    warning_unary_request_duration: Duration [|time: Option<Duration>| time.unwrap_or(DEFAULT_SLOW_REQUEST_THRESHOLD)] = O::new(G::Logging, "warning-unary-request-duration", K::Duration, "300ms", "Unary requests that take longer are logged.");
     // Tracing
     enable_distributed_tracing: bool = O::new(G::Tracing, "enable-distributed-tracing", K::Boolean, "false", "Send traces of requests to an OpenTelemetry collector.");
     distributed_tracing_address: String = O::new(G::Tracing, "distributed-tracing-address", K::Text, "localhost:4317", "Address of the collector.");
@@ -484,11 +480,11 @@ options! {
         .unit("watches").empty("0 = no limit");
     client_max_streams: u64 = O::new(G::MetaStore, "client-max-streams", K::Unsigned, "0", "Maximum open streams per client: watches, keep-alives, snapshots, election observers.")
         .unit("streams").empty("0 = no limit");
-    client_max_inflight_bytes: u64 = O::new(G::MetaStore, "client-max-inflight-bytes", K::Unsigned, "0", "Maximum bytes of in-flight requests and unread responses per client; a single request always passes.")
+    client_max_inflight_bytes: u64 = O::new(G::MetaStore, "client-max-inflight-bytes", K::Unsigned, "0", "Maximum bytes of in-flight requests and unread responses per client; a single request is always admitted.")
         .unit("bytes").empty("0 = no limit");
-    max_list_bytes: u64 = O::new(G::MetaStore, "max-list-bytes", K::Unsigned, "0", "Total memory for large lists; should be several times --client-max-inflight-bytes. Additional lists wait for free memory until their request times out.")
+    max_list_bytes: u64 = O::new(G::MetaStore, "max-list-bytes", K::Unsigned, "0", "Total memory for large range responses (lists); should be several times --client-max-inflight-bytes. Additional lists wait for free memory until their request times out.")
         .unit("bytes").empty("0 = no limit");
-    memory_budget_bytes: u64 = O::new(G::MetaStore, "memory-budget-bytes", K::Unsigned, "0", "Memory that the member may use. Its caches and watch buffers take up to about half of it. The data of the engine `memory` and large requests are not limited by it.")
+    memory_budget_bytes: u64 = O::new(G::MetaStore, "memory-budget-bytes", K::Unsigned, "0", "Memory budget of the member. Caches and watch buffers use up to about half of it. The budget does not limit large requests or the `memory` engine's data.")
         .unit("bytes").empty("0 = the limit of the cgroup, or 512 MiB without one");
     scrub_interval: Option<Duration> = O::new(G::MetaStore, "scrub-interval", K::Duration, "24h0m0s", "Interval between scrubs, which read the store, the snapshot and the log to find corruption.")
         .empty("0 = only with `metastorectl scrub`");

@@ -92,7 +92,7 @@ impl Settings {
         self.set.insert(option.name, value);
     }
 
-    /// True if the command line, the environment or the file set it.
+    /// True if the command line, the environment or the configuration file set this option.
     #[must_use]
     pub fn is_set(&self, name: &'static str) -> bool {
         self.set.contains_key(name)

@@ -4,7 +4,6 @@ use metastore_network::tls::{TlsSettings, TlsVersion};
 
 use super::options::Options;
 
-/// TLS with clients.
 pub(super) fn client_settings(options: &Options) -> TlsSettings {
     TlsSettings {
         cert_file: options.cert_file.clone(),
@@ -21,7 +20,6 @@ pub(super) fn client_settings(options: &Options) -> TlsSettings {
     }
 }
 
-/// TLS with other members.
 pub(super) fn peer_settings(options: &Options) -> TlsSettings {
     TlsSettings {
         cert_file: options.peer_cert_file.clone(),
@@ -39,7 +37,7 @@ pub(super) fn peer_settings(options: &Options) -> TlsSettings {
     }
 }
 
-/// TLS for the mirror's source, or `None` if no file is given.
+/// TLS for the mirror's source, or `None` if no CA or certificate is set.
 pub(super) fn mirror_settings(options: &Options) -> Option<TlsSettings> {
     let tls = TlsSettings {
         cert_file: options.mirror_cert.clone(),

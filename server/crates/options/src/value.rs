@@ -11,7 +11,7 @@ use metastore_proto::{
 
 use super::feature_gates::{FeatureGates, GateError};
 
-/// An invalid option value, with etcd's texts.
+/// An invalid option value, with the same messages as etcd.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum ValueError {
@@ -44,7 +44,7 @@ pub enum Kind {
     Unsigned32,
     /// An integer.
     Signed,
-    /// A Go duration such as `1h30m` or `300ms`; in the configuration file integer nanoseconds.
+    /// A Go duration such as `1h30m` or `300ms`. The configuration file uses integer nanoseconds instead.
     Duration,
     /// A comma-separated list of URLs. Empty keeps the default.
     Urls,
@@ -89,7 +89,7 @@ impl Kind {
         }
     }
 
-    /// The name of Go's type, for the error texts of the configuration file.
+    /// The Go type name that etcd prints in configuration file errors.
     #[must_use]
     pub const fn go_type(self) -> &'static str {
         match self {
@@ -112,7 +112,7 @@ impl Kind {
             Self::Boolean => Value::Boolean(parse_boolean(text)?),
             Self::Text => Value::Text(text.to_owned()),
             Self::Unsigned => Value::Unsigned(parse_unsigned(text)?),
-            // etcd's type for this kind passes the Go parser's error through.
+            // For uint32 flags, etcd reports the raw `strconv.ParseUint` error.
             Self::Unsigned32 => match parse_unsigned(text) {
                 Ok(number) if number <= u64::from(u32::MAX) => Value::Unsigned(number),
                 Err(ParseError::Syntax) => return Err(ValueError::Syntax32(text.to_owned())),
@@ -193,7 +193,7 @@ pub enum ClusterState {
     Existing,
 }
 
-/// Where the data lives.
+/// The storage engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Engine {
     /// On disk.
@@ -203,7 +203,7 @@ pub enum Engine {
 }
 
 /// Converts values to field types. An option's kind and type are in the same table row, so a mismatch is a bug that
-/// fails every start.
+/// panics on every startup.
 macro_rules! read_values {
     ($($type:ty: $pattern:pat => $result:expr;)*) => {
         $(impl From<Value> for $type {
@@ -229,7 +229,7 @@ read_values! {
     u64: Value::Unsigned(number) => number;
     usize: Value::Unsigned(number) => Self::try_from(number).unwrap_or(Self::MAX);
     i64: Value::Signed(number) => number;
-    // Go treats negative durations as zero.
+    // Negative durations are clamped to zero.
     Duration: Value::Duration(nanoseconds) => Self::from_nanos(u64::try_from(nanoseconds).unwrap_or(0));
     Option<Duration>: value @ Value::Duration(_) => Some(value.into()).filter(|time: &Duration| !time.is_zero());
     Vec<ListenUrl>: Value::Urls(urls) => urls;

@@ -52,7 +52,7 @@ pub trait DiskFile: Send + Sync {
     fn drop_cache(&self) {}
 }
 
-/// The log contains all client data and token prefixes, so only its owner may read it, as in etcd.
+/// The log contains all client data and parts of auth tokens, so only its owner may read it, as in etcd.
 const DIRECTORY_MODE: u32 = 0o700;
 /// See [`DIRECTORY_MODE`].
 const FILE_MODE: u32 = 0o600;

@@ -177,10 +177,9 @@ impl RaftLog {
         self.handle.shared.inner.lock().state.clone()
     }
 
-    /// Whether the log was shorter on open than after its last sync, so that acknowledged entries or votes may be
-    /// lost.
+    /// Whether recovery found less data than had been synced. If so, acknowledged entries or votes may be lost.
     ///
-    /// The next write erases the evidence, so the caller must first record the loss.
+    /// The loss is undetectable after the next write, so the caller must record it durably first.
     pub fn has_lost_tail(&self) -> bool {
         self.handle.shared.has_lost_tail
     }
@@ -246,8 +245,8 @@ impl RaftLog {
         });
     }
 
-    /// Saves the vote, which [`RaftLog::state`] returns after a restart. `done` gets `InvalidInput` if it exceeds 4096
-    /// bytes.
+    /// Saves the vote, which [`RaftLog::state`] returns after a restart. `done` gets `InvalidInput` if the vote
+    /// exceeds 4096 bytes.
     pub fn save_vote(&self, vote: Bytes, done: Completion) {
         self.submit(Urgency::Now, Some(done), |inner, _| {
             if vote.len() > VOTE_BYTES_MAX {
@@ -272,7 +271,7 @@ impl RaftLog {
     }
 
     /// Removes all entries after `last_kept`, or all entries for `None`. Does nothing at or beyond the end. `done`
-    /// gets `InvalidInput` if the position is below the purged one.
+    /// gets `InvalidInput` if the position is before the last purged entry.
     pub fn truncate_after(&self, last_kept: Option<LogPosition>, done: Completion) {
         self.submit(Urgency::Now, Some(done), |inner, _| {
             let next = next_index(last_kept);
@@ -295,8 +294,8 @@ impl RaftLog {
         });
     }
 
-    /// Removes all entries up to a position, which must be covered by a durable snapshot. If it is beyond the end, the
-    /// log becomes empty and continues from there. Idempotent.
+    /// Removes all entries up to a position, which must be covered by a durable snapshot. If `up_to` is beyond the end,
+    /// the log becomes empty and continues from there. Idempotent.
     pub fn purge(&self, up_to: LogPosition, done: Completion) {
         self.submit(Urgency::Now, Some(done), |inner, _| {
             let first = up_to.index + 1;
@@ -325,7 +324,7 @@ impl RaftLog {
         let mut budget = ReadBudget::new(max_bytes);
         let mut next = from;
         while next < to {
-            match self.read_some(next, to, &mut budget, &mut entries) {
+            match self.read_batch(next, to, &mut budget, &mut entries) {
                 Ok(()) => {}
                 // The log was truncated or purged meanwhile. What we have read is still valid.
                 Err(error) if !error.is_fatal() && !entries.is_empty() => break,
@@ -348,9 +347,9 @@ impl RaftLog {
         (first..end.unwrap_or(0)).contains(&index)
     }
 
-    /// Reads one batch, from the cache or from one index interval of a file. Adds nothing only if the budget is
-    /// exhausted or the log ends.
-    fn read_some(
+    /// Reads one batch, from the cache or from disk up to the next index point. Adds at least one entry unless the
+    /// budget is exhausted or the log ends.
+    fn read_batch(
         &self,
         next: u64,
         to: u64,
@@ -375,7 +374,7 @@ impl RaftLog {
             }
             let file_end = inner.cache.first().unwrap_or(log_end).min(to);
             let Some((point, next_point)) = inner.index.find(next) else {
-                // Only in a log that starts at 1: there is no entry 0.
+                // Entry 0 was requested from a log that starts at 1.
                 return Err(missing);
             };
             let segment = inner
@@ -400,17 +399,17 @@ impl RaftLog {
     }
 
     /// Flushes the queue, stops the writer thread and releases the lock. All later calls fail. Must not be called from
-    /// a completion.
+    /// a completion callback.
     pub fn close(&self) {
         self.handle.close();
     }
 
-    /// Queues a request. `change` validates it and updates the in-memory state.
+    /// Queues a request. `prepare` validates it and updates the in-memory state.
     fn submit(
         &self,
         urgency: Urgency,
         done: Option<Completion>,
-        change: impl FnOnce(&mut Inner, u64) -> io::Result<(Request, usize)>,
+        prepare: impl FnOnce(&mut Inner, u64) -> io::Result<(Request, usize)>,
     ) {
         let (writer, wake_thread) = match &self.handle.driver {
             Driver::Thread(_) if urgency == Urgency::Later => (None, false),
@@ -421,7 +420,7 @@ impl RaftLog {
             Driver::Caller(writer) => (Some(writer), false),
             Driver::Step(_) => (None, false),
         };
-        match self.enqueue(wake_thread, done, change) {
+        match self.enqueue(wake_thread, done, prepare) {
             Ok(()) => {
                 if let Some(writer) = writer {
                     self.drive(writer);
@@ -439,7 +438,7 @@ impl RaftLog {
         &self,
         wake_thread: bool,
         done: Option<Completion>,
-        change: impl FnOnce(&mut Inner, u64) -> io::Result<(Request, usize)>,
+        prepare: impl FnOnce(&mut Inner, u64) -> io::Result<(Request, usize)>,
     ) -> Result<(), (Option<Completion>, io::Error)> {
         let shared = &self.handle.shared;
         let mut inner = shared.inner.lock();
@@ -447,7 +446,7 @@ impl RaftLog {
             return Err((done, failure.to_io()));
         }
         let ticket = inner.last_ticket + 1;
-        let (request, bytes) = match change(&mut inner, ticket) {
+        let (request, bytes) = match prepare(&mut inner, ticket) {
             Ok(accepted) => accepted,
             Err(error) => return Err((done, error)),
         };
@@ -470,7 +469,7 @@ impl RaftLog {
     }
 
     /// Runs the writer on the calling thread. If the writer is busy, as it is when a completion submits a request,
-    /// its holder picks up the request.
+    /// the thread that holds the writer lock picks up the request.
     fn drive(&self, writer: &Mutex<Option<Writer>>) {
         loop {
             {

@@ -1,7 +1,7 @@
 //! Records: the checksummed unit of the log.
 //!
 //! ```text
-//! offset  0  crc32c       u32   of everything after it, seeded with the segment sequence
+//! offset  0  crc32c       u32   of everything after it, seeded with the segment's sequence number
 //!         4  length       u32   of the payload
 //!         8  kind         u8    see [`RecordKind`]
 //!         9  zero         3 bytes
@@ -168,12 +168,10 @@ pub(crate) fn decode_position(payload: &[u8]) -> Option<LogPosition> {
     (position.index != u64::MAX).then_some(position)
 }
 
-/// Callers have checked the length.
 pub(crate) fn u32_at(bytes: &[u8], offset: usize) -> u32 {
     u32::from_le_bytes(*bytes[offset..].first_chunk().expect("the caller checked the length"))
 }
 
-/// Callers have checked the length.
 pub(crate) fn u64_at(bytes: &[u8], offset: usize) -> u64 {
     u64::from_le_bytes(*bytes[offset..].first_chunk().expect("the caller checked the length"))
 }

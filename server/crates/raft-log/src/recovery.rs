@@ -1,7 +1,7 @@
 //! Crash recovery: replays the segments when the log is opened.
 //!
-//! Segments must be contiguous, and each must end where its successor says. Anything else is corruption. Only the last
-//! group of the last segment may be a torn write. What follows the first invalid offset decides:
+//! Segments must be contiguous, and each must end at the offset recorded in the next one's header. Only the last
+//! group of the last segment may be torn. An invalid record in that segment is classified by what follows it:
 //!
 //! * nothing valid, or only records of a group that starts at or before it: a torn write, which is truncated;
 //! * a valid record of a later group: acknowledged data is damaged, and opening fails.
@@ -24,7 +24,7 @@ use crate::segment::{
 use crate::synced_end::SYNCED_END_NAME;
 use crate::types::{LogPosition, LogState, may_follow, next_index};
 
-/// Why an intact record does not fit the log.
+/// Why a record with a valid checksum cannot be replayed.
 #[derive(Debug, thiserror::Error)]
 enum ReplayError {
     #[error("a valid record has no position")]
@@ -66,7 +66,7 @@ pub(crate) fn recover(directory: &LogDirectory, segment_bytes: u64) -> Result<Re
     sequences.sort_unstable();
     if sequences.is_empty() {
         check_no_foreign_files(directory, &names)?;
-        return start(directory, segment_bytes, spare_ready);
+        return create_log(directory, segment_bytes, spare_ready);
     }
     // A crash may have resurrected some purged segments, so use only the contiguous suffix. `Replay::finish` checks
     // that it holds the whole log.
@@ -110,7 +110,7 @@ fn check_no_foreign_files(directory: &LogDirectory, names: &[String]) -> Result<
 }
 
 /// Creates a new log. The first segment is small, so that a new member on a slow disk does not wait long for zeroing.
-fn start(
+fn create_log(
     directory: &LogDirectory,
     segment_bytes: u64,
     spare_ready: bool,
@@ -212,7 +212,7 @@ impl Replay {
             let Some((header, payload)) = record else {
                 break;
             };
-            if !self.continues_groups(&header) {
+            if !self.is_in_group_order(&header) {
                 break;
             }
             self.group = header.group;
@@ -235,7 +235,7 @@ impl Replay {
         }
     }
 
-    fn continues_groups(&self, header: &RecordHeader) -> bool {
+    fn is_in_group_order(&self, header: &RecordHeader) -> bool {
         let start = u64::from(header.group_start);
         if header.group == self.group {
             start == self.group_start
@@ -247,14 +247,14 @@ impl Replay {
     /// Decides whether the last segment ends in a torn write or in corruption.
     ///
     /// The remains of a torn write stay in the file. The next group gets a higher number, and group numbers only
-    /// increase, so they are never mistaken for later writes.
+    /// increase, so the torn records are never mistaken for later writes.
     fn check_tail(
         &mut self,
         segment: &Segment,
         reader: &mut RecordReader<'_>,
     ) -> Result<(), LogError> {
         let damaged = self.offset;
-        // Every group has a record, so the segment length bounds the group numbers. Others are stale data.
+        // Each group has at least one record, which bounds the groups per segment. Numbers out of range are stale.
         let groups_max = segment.bytes / RECORD_HEADER_BYTES as u64 + 1;
         let groups = self.group..=self.group.saturating_add(groups_max);
         let mut torn_end = damaged;
@@ -284,8 +284,8 @@ impl Replay {
 
     /// Rewrites the last group in place.
     ///
-    /// After a failed sync and a restart, it may exist only in the page cache. Linux marks such pages clean, so
-    /// another sync would succeed without writing them. All earlier groups were synced, or the last would not exist.
+    /// After a failed sync and a restart, the group may exist only in the page cache. Linux marks such pages clean, so
+    /// another sync would succeed without writing them. Earlier groups were synced before this one was written.
     fn rewrite_last_group(&self, segment: &Segment) -> Result<(), LogError> {
         let mut bytes = Vec::new();
         let mut offset = self.group_start;
@@ -356,8 +356,8 @@ impl Replay {
         Ok(())
     }
 
-    /// While a snapshot is being installed, a hint may precede the entries it refers to. Readers expect those entries
-    /// to exist, so ignore it.
+    /// While a snapshot is being installed, the saved commit position may be beyond the end of the log. Such a
+    /// position is ignored, because readers expect committed entries to exist.
     fn replay_committed(&mut self, position: LogPosition) {
         if self.next.is_some_and(|next| position.index < next) {
             self.state.committed = Some(position);
@@ -401,7 +401,7 @@ impl Replay {
         if self.next.is_some_and(|next| next <= first) {
             state.last = state.purged;
         }
-        // The hint may refer to entries that were later truncated.
+        // The saved commit position may refer to entries that were later truncated.
         let last = next_index(state.last);
         state.committed = state.committed.filter(|committed| next_index(Some(*committed)) <= last);
         Ok(state)

@@ -135,7 +135,7 @@ pub async fn run(replication: Arc<Replication>) {
         tokio::select! {
             () = tokio::time::sleep(INTERVAL) => {}
             () = replication.contacts.inactive_peer_pinged.notified() => {}
-            // The Raft membership changes before the directory does.
+            // The Raft membership changes before the member list does.
             Ok(_) = status.wait_for(|status| members_of(status) != members) => {}
         }
     }

@@ -1,5 +1,4 @@
-//! Jobs that use the history: undos and the daily test restore. They change no member, so member work never blocks
-//! them.
+//! Undo Jobs and the daily test restore of the history archive. Membership changes and restarts never block them.
 
 use std::time::Duration;
 
@@ -15,7 +14,7 @@ use crate::step::{Context, Step};
 /// How long an undo may wait to start. After that, the data may no longer be what the user expected.
 const START_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// Runs one step of an undo. The operator is woken when its Job finishes.
+/// Runs one step of an undo. Completion of the undo Job triggers the next reconcile.
 pub(crate) fn run_undo(context: &Context<'_>) -> Option<Step> {
     context.observed.tasks.iter().find_map(|task| {
         let (step, why) = undo_step(context, task, task.spec.undo.as_ref()?)?;
@@ -33,15 +32,15 @@ fn undo_step(
     let is_pending = task.status.phase == JobPhase::Pending;
     let report_progress = |result: Option<String>| {
         let has_changed = is_pending || task.status.result != result;
-        has_changed.then_some((TaskStep::ReportProgress(result), "its Job exists"))
+        has_changed.then_some((TaskStep::ReportProgress(result), "reporting progress"))
     };
-    let is_late = task.created.is_some_and(|time| context.has_elapsed(time, START_TIMEOUT));
+    let is_overdue = task.created.is_some_and(|time| context.has_elapsed(time, START_TIMEOUT));
     let is_expired = undo.expires_at.as_ref().is_some_and(|time| context.now >= time.0);
     match &task.job {
         JobState::Missing if is_pending && is_expired => {
             fail("it expired before it could start, and has written nothing".into())
         }
-        JobState::Missing if is_pending && is_late => {
+        JobState::Missing if is_pending && is_overdue => {
             fail("it could not start within an hour, and has written nothing".into())
         }
         JobState::Missing if is_pending => {

@@ -59,8 +59,8 @@ pub(crate) fn freeze_split_brain(context: &Context<'_>) -> Option<Step> {
         .then(|| Step::idle(Part::Cluster, why).degraded(reasons::SPLIT_BRAIN_SUSPECTED))
 }
 
-/// Blocks changes to members while they are ready but unreachable. `apply_objects` runs first, because the missing
-/// certificate may be the operator's own.
+/// Blocks changes to members while they are ready but unreachable. `apply_objects` runs first, because the cause may be
+/// that the operator's client certificate is missing.
 pub(crate) fn wait_while_unreachable(context: &Context<'_>) -> Option<Step> {
     (context.health == ClusterHealth::Unreachable)
         .then(|| Step::hold(Part::Cluster, UNREACHABLE_TEXT))
@@ -73,13 +73,13 @@ pub(crate) fn reset_root_password(context: &Context<'_>) -> Option<Step> {
     let reset_hash = format!("{PASSWORD_HASH_PREFIX}{}", observed.root_secret_version);
     let mut members = observed.members.iter();
     let restarted = members.find(|member| member.template_hash == reset_hash);
-    // If it is the only member, no login is rejected while it is starting.
+    // While the only member is restarting, logins fail without being rejected, so the lockout is not visible.
     let is_starting = |member: &MemberObservation| {
         let started_at = member.pod.as_ref().and_then(|pod| pod.started_at);
         let started_at = started_at.max(member.template_applied_at);
         started_at.is_some_and(|at| !context.has_elapsed(at, RESTART_TIMEOUT))
     };
-    // The operator's certificate may still let it read the list. A mirror has the source cluster's passwords.
+    // The operator's certificate may still let it list members. A mirror uses the source cluster's passwords.
     let is_locked_out =
         observed.login == Login::Rejected && (observed.list.is_none() || !observed.is_mirroring());
     if !(is_locked_out || observed.list.is_none() && restarted.is_some_and(is_starting)) {

@@ -26,7 +26,7 @@ const MAX_REBALANCE_DOUBLINGS: u32 = 10;
 /// Fallback if `slowAfter` is not a valid duration.
 const SLOW_AFTER: Duration = Duration::from_secs(1800);
 
-/// Records a name for a new member while there are too few. `start_new_member` does the rest.
+/// Reserves a name for a new member if the cluster has too few. `start_new_member` then adds and starts it.
 pub(crate) fn add_voter(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let (members, desired) = (observed.list.as_ref()?.len(), desired_voters(context));
@@ -52,9 +52,9 @@ pub(crate) fn start_new_member(context: &Context<'_>) -> Option<Step> {
         Step::act(Action::UpdateIdentity(change), why)
     };
     let step = match (list_entry_named(observed, name), observed.member(name)) {
-        // The servers reject a new member while one is down, so that one must recover or be replaced first.
+        // The servers reject a new member while a voter is down, so the voter must recover or be replaced first.
         (None, None) if is_needed && context.health != ClusterHealth::Healthy => return None,
-        // That claim may have a different storage class, or hold a removed member's data.
+        // The leftover claim may have a different storage class, or hold a removed member's data.
         (None, None) if observed.orphan_claims.contains(name) => {
             clear_pending("the new member has a volume claim from an earlier attempt")
         }
@@ -67,7 +67,7 @@ pub(crate) fn start_new_member(context: &Context<'_>) -> Option<Step> {
         (Some(listed), None) if listed.name.is_empty() => {
             let members = join_list(observed);
             let remove = |why| Step::act(Action::remove_member(listed.id, name), why);
-            // Creating it may keep failing, for example on a resource quota. That must not block the other members.
+            // Creating the StatefulSet may keep failing, say on a ResourceQuota, and must not block other changes.
             if members.len() > desired_voters(context) {
                 remove("the new member is no longer needed")
             } else if context.health == ClusterHealth::Degraded {
@@ -88,8 +88,8 @@ pub(crate) fn start_new_member(context: &Context<'_>) -> Option<Step> {
     Some(step.during(member_add_reason(context), name))
 }
 
-/// Waits for a member that has never started, or abandons it. Returns `None` if a voter is down, because repairing
-/// that must not wait for a member that may never start.
+/// Waits for a member that has never started, or abandons it. Returns `None` if a voter is down, because replacing the
+/// voter must not wait for a member that may never start.
 fn await_first_start(
     context: &Context<'_>,
     listed: &ListedMember,
@@ -111,7 +111,7 @@ fn await_first_start(
             "the members have changed since the new one was added",
         )
     } else if is_on_lost_node(context, member) {
-        remove("the node of the new member is unresponsive: trying another member")
+        remove("the node of the new member is unresponsive: replacing it")
             .degraded(reasons::NODE_LOST)
     } else if is_stuck(context, member) {
         remove("the new member is failing to start").degraded(reasons::LEARNER_STUCK)
@@ -169,7 +169,7 @@ pub(crate) fn promote_learner(context: &Context<'_>) -> Option<Step> {
     let remove = |why| Step::act(Action::remove_member(learner.id, name), why);
     let step = match member_of(observed, learner) {
         _ if voters(observed).len() >= desired_voters(context) => {
-            // It may have the only intact copy.
+            // The learner may have the only intact copy of the data.
             if damage_forbids_removal(context, learner) {
                 return None;
             }
@@ -179,7 +179,7 @@ pub(crate) fn promote_learner(context: &Context<'_>) -> Option<Step> {
         Some(member) if has_lost_volume(member) => remove("the learner has lost its volume"),
         Some(member) if member.is_fenced && member.pod.is_none() => remove("the learner is fenced"),
         Some(member) if is_on_lost_node(context, member) => {
-            remove("the node of the learner is unresponsive: trying another member")
+            remove("the node of the learner is unresponsive: replacing it")
                 .degraded(reasons::NODE_LOST)
         }
         Some(member) if is_stuck(context, member) => {
@@ -223,7 +223,7 @@ pub(crate) fn replace_failed_voter(context: &Context<'_>) -> Option<Step> {
     let (voter, why) =
         removable.find_map(|voter| Some((voter, failure_reason(context, voter)?)))?;
     let name = name_or_unknown(observed, voter);
-    // A node upgrade is not a failure, and its next drain is waiting for this replacement.
+    // Drains bypass the rate limit: a node upgrade is not a failure, and cannot continue until this replacement.
     let is_drained = policy.max_per_hour > 0
         && member_of(observed, voter).is_some_and(|member| is_stranded(observed, member));
     let step = if is_drained || is_being_replaced(context, name) {
@@ -284,7 +284,7 @@ fn may_relocate(context: &Context<'_>) -> bool {
         && abandoned.is_none_or(|at| context.has_elapsed(at, context.catch_up_timeout()))
 }
 
-/// Cancels the move of a member to another node if its reason is gone or the new member is stuck. The learner is then
+/// Cancels a relocation if it is no longer needed or the new member is stuck. The learner is then
 /// surplus, so `start_new_member` or `promote_learner` removes it.
 pub(crate) fn cancel_relocation(context: &Context<'_>) -> Option<Step> {
     let (observed, identity) = (context.observed, context.identity);
@@ -305,10 +305,10 @@ pub(crate) fn cancel_relocation(context: &Context<'_>) -> Option<Step> {
     let shares_domain_with_quorum = domains_with_quorum(context).iter().any(|domain| {
         domain.members.iter().any(|m| m.name == *name) && can_rebalance(context, domain)
     });
-    let has_reason =
+    let is_needed =
         shares_domain_with_quorum || (is_stranded(observed, member) && has_spare_node(context));
     let cancel = Action::UpdateIdentity(IdentityChange::Replacing(None));
-    (!has_reason || !may_relocate(context)).then(|| {
+    (!is_needed || !may_relocate(context)).then(|| {
         Step::act(cancel, format!("{name} no longer needs to move, or no node is available"))
     })
 }
@@ -328,8 +328,8 @@ pub(crate) fn rebalance(context: &Context<'_>) -> Option<Step> {
     }
     let delay = context.spec.scheduling.rebalance_after.parse().filter(|delay| !delay.is_zero())?;
     let mut previous = observed.previous.conditions.iter();
-    let crowded = previous.find(|c| c.type_ == MEMBERS_SPREAD && c.status == "False")?;
-    let is_due = context.has_elapsed(crowded.last_transition_time.0, delay)
+    let unbalanced = previous.find(|c| c.type_ == MEMBERS_SPREAD && c.status == "False")?;
+    let is_due = context.has_elapsed(unbalanced.last_transition_time.0, delay)
         && attempts.is_none_or(|(count, at)| {
             context.has_elapsed(at, delay.saturating_mul(1 << count.min(MAX_REBALANCE_DOUBLINGS)))
         })
@@ -411,8 +411,8 @@ pub(crate) fn update_peer_url(context: &Context<'_>) -> Option<Step> {
     }
     let (listed, peer_url) = observed.list.as_ref()?.iter().find_map(|listed| {
         let desired = peer_url(context, &listed.name);
-        let is_old = !listed.name.is_empty() && listed.peer_urls != [desired.as_str()];
-        (is_old && member_of(observed, listed).is_some()).then_some((listed, desired))
+        let is_stale = !listed.name.is_empty() && listed.peer_urls != [desired.as_str()];
+        (is_stale && member_of(observed, listed).is_some()).then_some((listed, desired))
     })?;
     let name = listed.name.clone();
     let why = format!("the peer URL of {name} is outdated");

@@ -20,10 +20,10 @@ pub(crate) fn recover_from_survivor(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let survivor = context.identity.recovering.as_ref()?;
     let finish = || {
-        // Finish the task first: an open one would force another recovery when the only member restarts.
+        // Finish the task first: an unfinished task would force another recovery when the only member restarts.
         let result = format!("{survivor} is serving; scaling back up");
         let finish = || Action::UpdateIdentity(IdentityChange::Recovering(None));
-        let action = finish_task_of(observed, survivor, JobPhase::Succeeded, result);
+        let action = finish_recovery(observed, survivor, JobPhase::Succeeded, result);
         Step::act(action.unwrap_or_else(finish), "the survivor is serving as the only member")
     };
     let step = if is_serving_as_only_member(observed, survivor) {
@@ -118,7 +118,7 @@ fn force_survivor(observed: &Observation, survivor: &str) -> Step {
             "the survivor is serving as the only member",
         );
     }
-    // Check both. The phase is written first, so that a member that may be forced never counts as running.
+    // The phase is written before the template, and the operator may crash in between, so check both.
     let is_forced =
         member.phase == MemberPhase::Recovering && member.template_hash == FORCED_TEMPLATE_HASH;
     if !is_single_member && !is_forced {
@@ -132,7 +132,7 @@ fn force_survivor(observed: &Observation, survivor: &str) -> Step {
 }
 
 /// Finishes the task that named the survivor. Returns `None` if it has already finished.
-fn finish_task_of(
+fn finish_recovery(
     observed: &Observation,
     survivor: &str,
     phase: JobPhase,
@@ -173,7 +173,7 @@ pub(crate) fn recover_quorum(context: &Context<'_>) -> Option<Step> {
     Some(restart_failed_member(context).unwrap_or_else(|| {
         Step::hold(
             Part::Cluster,
-            "the cluster has no quorum: waiting for its members. If their data is permanently lost, continue with one of \
+            "the cluster has no quorum: waiting for its members. If their data is permanently lost, recover from one of \
              them: `kubectl metastore recover`",
         )
     }))
@@ -193,7 +193,7 @@ fn begin_recovery(
     let why = format!("the task {} names a survivor", task.name);
     if let Some(before) = &context.identity.recovering {
         let result = format!("{why}, {}, instead", request.survivor);
-        let action = finish_task_of(context.observed, before, JobPhase::Failed, result);
+        let action = finish_recovery(context.observed, before, JobPhase::Failed, result);
         if let Some(action) = action {
             return Step::act(action, why);
         }
@@ -205,7 +205,7 @@ fn begin_recovery(
     Step::act(Action::UpdateIdentity(change), why).during(reasons::QUORUM_LOST, &request.survivor)
 }
 
-/// Returns why this survivor is not acceptable, if it is not.
+/// Returns why the recovery request is invalid, or `None` if it is valid.
 fn rejection_reason(context: &Context<'_>, request: &RecoverQuorumTask) -> Option<String> {
     let name = &request.survivor;
     let cluster_id = context.identity.cluster_id;
@@ -242,8 +242,8 @@ fn better_survivor<'a>(observed: &'a Observation, survivor: &MemberObservation) 
 /// Fences a corrupt member before clients read from it, then disarms its alarm. `replace_failed_voter` replaces it
 /// afterwards.
 ///
-/// An alarm that names no member is left alone: it was raised by a cluster that cut over from this one, which must
-/// never accept writes again.
+/// An alarm for an unknown member id is left alone. A live migration raises one in its source cluster at cutover, so
+/// that the source never accepts writes again.
 pub(crate) fn fence_corrupt_member(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     // A cutover raises this alarm in the source cluster and relies on it.

@@ -35,7 +35,7 @@ pub(crate) fn restore_in_place(context: &Context<'_>) -> Option<Step> {
                 Step::hold(Part::Cluster, "the old members are being deleted")
             }
         }),
-        // The seed restarts once more, without the backup. Only then can clients rely on it.
+        // The seed must restart with the regular template before the restore is complete.
         Some(_) if observed.members.iter().any(is_restoring) => return None,
         Some(record) if context.identity.cluster_id.is_some() && has_restarted(observed) => {
             finish(observed, record)
@@ -140,7 +140,7 @@ fn prepare(context: &Context<'_>) -> Option<Step> {
     Some(Step::act(Action::UpdateIdentity(change), why))
 }
 
-/// Whether the status has reported a lost quorum for long enough.
+/// Whether the status has reported a lost quorum for at least `QUORUM_LOSS_TIMEOUT`.
 fn is_quorum_lost(context: &Context<'_>) -> bool {
     if context.health == ClusterHealth::Unreachable || context.observed.login == Login::Rejected {
         return false;
@@ -158,7 +158,7 @@ fn is_task_unfinished(observed: &Observation, record: &RestoreRecord) -> bool {
     observed.tasks.iter().any(|task| task.name == record.task)
 }
 
-/// Finishes the task before clearing the record, since an open task would start over.
+/// Finishes the task before clearing the record, since an unfinished task would start over.
 fn finish(observed: &Observation, record: &RestoreRecord) -> Step {
     let action = if is_task_unfinished(observed, record) {
         let artifact = record.source.display_name();

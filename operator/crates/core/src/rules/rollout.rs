@@ -20,7 +20,7 @@ use crate::step::{Context, Part, Step};
 
 /// A member restarted for a new spec must be serving within this time.
 pub(crate) const RESTART_TIMEOUT: Duration = Duration::from_secs(120);
-/// Time allowed for scheduling its Pod, which may require a new node, and for providing its image and volumes.
+/// Time allowed for scheduling a Pod (possibly onto a new node), pulling its image and mounting its volumes.
 const POD_SETUP_TIMEOUT: Duration = Duration::from_secs(600);
 /// Reported while a cluster waits for other clusters to try the template of an upgraded operator.
 pub(crate) const ROLLOUT_DEFERRED_TEXT: &str =
@@ -46,17 +46,17 @@ pub(crate) fn restart_outdated_member(context: &Context<'_>) -> Option<Step> {
     }
     let outdated = || observed.members.iter().filter(|m| is_outdated(observed, m));
     // Temporary templates are replaced right away, before other members are added.
-    let had_temporary_template = outdated().any(has_temporary_template);
+    let is_temporary = outdated().any(has_temporary_template);
     // A full store rejects writes, and raising the quota requires a restart.
     let is_full = observed.alarm(AlarmKind::Nospace).is_some();
-    let may_restart = had_temporary_template
+    let may_restart = is_temporary
         || is_full
         || window_is_open(&context.spec.maintenance.window, context.now);
     if !may_restart || context.health != ClusterHealth::Healthy || !can_restart_one_member(observed)
     {
         return None;
     }
-    if is_rollout_deferred(observed) && !had_temporary_template {
+    if is_rollout_deferred(observed) && !is_temporary {
         return Some(Step::idle(Part::Nothing, ROLLOUT_DEFERRED_TEXT));
     }
     let member = leader_last(observed, outdated())?;
@@ -68,7 +68,7 @@ pub(crate) fn restart_outdated_member(context: &Context<'_>) -> Option<Step> {
     Some(step.during(reasons::ROLLING_UPDATE, name))
 }
 
-/// Returns the member that was just updated to the desired template and is not back yet.
+/// Returns the member that was just updated to the desired template and is not ready yet.
 fn restarting_member<'a>(context: &Context<'a>) -> Option<&'a MemberObservation> {
     let observed = context.observed;
     let limit = RESTART_TIMEOUT.min(context.unhealthy_after());

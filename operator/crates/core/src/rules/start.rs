@@ -23,7 +23,7 @@ pub(crate) fn apply_objects(context: &Context<'_>) -> Option<Step> {
         .then(|| Step::hold(Part::Cluster, "the certificates have not been issued yet"))
 }
 
-/// Bootstraps the cluster. The result is empty, so there must be no identity, no StatefulSet and no volume.
+/// Bootstraps a new cluster only if no identity, StatefulSet or volume exists. Also recovers a lost identity.
 pub(crate) fn bootstrap_cluster(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let Some(identity) = &observed.identity else {
@@ -53,9 +53,9 @@ pub(crate) fn bootstrap_cluster(context: &Context<'_>) -> Option<Step> {
 /// cluster, because each member may only start with its existing data.
 fn start_orphaned_member(observed: &Observation) -> Option<Step> {
     let name = observed.orphan_claims.first()?;
-    let is_known = observed.responses().next().is_some();
+    let has_response = observed.responses().next().is_some();
     let is_terminating = observed.members.iter().any(|member| member.is_deleting);
-    if is_known || is_terminating || restore_task(observed).is_some() {
+    if has_response || is_terminating || restore_task(observed).is_some() {
         return None;
     }
     let why = format!("the identity ConfigMap is missing: starting {name} to read its cluster id");
@@ -128,7 +128,7 @@ fn adopt_identity(context: &Context<'_>) -> Step {
                 let why = "the identity ConfigMap is missing: starting this member to read the cluster id";
                 return Step::act(Action::scale(&member.name, 1), why);
             }
-            // They cannot reach a quorum without the members on the unlabelled volumes.
+            // The running members cannot reach a quorum without the members on the unlabelled volumes.
             if let Some(advice) = label_advice(observed) {
                 return Step::idle(Part::Cluster, advice);
             }
@@ -197,7 +197,7 @@ fn without_restoring_prefix(hash: &str) -> &str {
     hash.strip_prefix(names::RESTORING_HASH_PREFIX).unwrap_or(hash)
 }
 
-/// Once a member has started, only lets it restart with its existing data. A member that loses its data is then
+/// Requires a member that has started once to restart with its existing data. A member that loses its data is then
 /// replaced, and never joins twice.
 pub(crate) fn prevent_rejoin(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;

@@ -20,7 +20,7 @@ const RECOMPACT_INTERVAL: Duration = Duration::from_secs(5);
 const COMPACT_AT_PERCENT: u64 = 80;
 /// Quota usage below which the alarm is disarmed.
 const DISARM_BELOW_PERCENT: u64 = 95;
-/// History that an early compaction leaves for watchers and paginated reads.
+/// How much MVCC history an early compaction retains for watchers and paginated reads.
 const MIN_RETENTION: Duration = Duration::from_secs(30);
 /// Automatic expansion rounds up to whole mebibytes.
 const GROWTH_UNIT_BYTES: u64 = 1 << 20;
@@ -53,8 +53,8 @@ fn compactable_revision(context: &Context<'_>) -> Option<i64> {
     revisions.max().filter(|_| is_auto && has_quorum && !observed.is_mirroring())
 }
 
-/// Compacts a store that is approaching its quota, so that writes never fail because of history alone. It records the current
-/// revision first, and compacts up to that revision later.
+/// Compacts a store that is approaching its quota, so that writes never fail because of history alone. It records the
+/// current revision first, and compacts up to that revision later.
 pub(crate) fn compact_before_quota(context: &Context<'_>) -> Option<Step> {
     let (observed, identity) = (context.observed, context.identity);
     let mut revision = compactable_revision(context)?;
@@ -110,7 +110,7 @@ pub(crate) fn handle_nospace_alarm(context: &Context<'_>) -> Option<Step> {
     let Some(compacted_at) = identity.reclaim_started else {
         return act(compact, "the store is full: compacting its history");
     };
-    // Members report up to twice the size that the quota counts, so the usage at alarm time defines "full".
+    // Members report up to twice the size that the quota counts, so treat the usage at the alarm as 100%.
     let full_percent = identity.full_percent.clamp(100, 200);
     if quota_used_percent(observed) < full_percent * DISARM_BELOW_PERCENT / 100 {
         return act(Action::Disarm(*alarm), "the store is below its quota again");
@@ -142,7 +142,7 @@ fn expand_full_store(context: &Context<'_>) -> Option<Step> {
         return None;
     }
     let size = observed.desired_storage_bytes;
-    let has_grown = |member: &MemberObservation| {
+    let is_expanded = |member: &MemberObservation| {
         let claim = member.claim.as_ref();
         member.template_hash == observed.desired_template_hash
             && is_pod_current(member)
@@ -152,7 +152,7 @@ fn expand_full_store(context: &Context<'_>) -> Option<Step> {
     let step_bytes = size / 100 * u64::from(policy.step_percent);
     let next = (size + step_bytes.max(1)).next_multiple_of(GROWTH_UNIT_BYTES);
     let next = next.min(policy.max_size.units()?);
-    if next <= size || !voting_members(observed).all(has_grown) {
+    if next <= size || !voting_members(observed).all(is_expanded) {
         return None;
     }
     let name = &voting_members(observed).next()?.name;

@@ -14,8 +14,8 @@ use crate::queries::{
 };
 use crate::step::{Context, Step};
 
-/// A member that is merely restarting is back within this time.
-const BROKEN_AFTER: Duration = Duration::from_secs(60);
+/// How long a member must be down before a task treats it as failed rather than restarting.
+const RESTART_GRACE_PERIOD: Duration = Duration::from_secs(60);
 
 /// Enables or disables authentication to match the spec.
 pub(crate) fn reconcile_auth(context: &Context<'_>) -> Option<Step> {
@@ -59,15 +59,15 @@ pub(crate) fn replace_broken_member(context: &Context<'_>) -> Option<Step> {
         let result = format!("there is no member {name}; members are {}", members.join(", "));
         return (!has_started).then(|| finish(task, JobPhase::Failed, result));
     };
-    let is_broken = || {
+    let has_failed = || {
         let member = member_of(observed, voter);
         let since = member.and_then(|member| failing_since(context, member));
-        // A user who distrusts the disk need not wait for its repair.
+        // An explicit request replaces a corrupt member without waiting for it to repair itself.
         member.is_some_and(|member| damage(observed, member).is_some())
             || failure_reason(context, voter).is_some()
-            || since.is_some_and(|since| context.has_elapsed(since, BROKEN_AFTER))
+            || since.is_some_and(|since| context.has_elapsed(since, RESTART_GRACE_PERIOD))
     };
-    if is_healthy(observed, voter) || !is_broken() || !may_remove(context, voter) {
+    if is_healthy(observed, voter) || !has_failed() || !may_remove(context, voter) {
         return None;
     }
     if !has_started {
@@ -230,7 +230,7 @@ fn move_leader(context: &Context<'_>, task: &TaskObservation, to: &str) -> Optio
     let observed = context.observed;
     let from = observed.leader_id()?;
     let (next, failure) = if to.is_empty() {
-        // The task recorded who was leader when it started.
+        // `completed_members` holds the member that was leader when the task started.
         if let (Some(before), Some(leader)) =
             (task.status.completed_members.first(), observed.leader_name())
             && *before != leader
@@ -252,7 +252,7 @@ fn move_leader(context: &Context<'_>, task: &TaskObservation, to: &str) -> Optio
     })
 }
 
-/// Marks a member for replacement by `add_voter` and `remove_surplus_voter`. The task finishes once it is gone.
+/// Marks a member for replacement by `add_voter` and `remove_surplus_voter`. Succeeds once the member is gone.
 fn replace_member(context: &Context<'_>, task: &TaskObservation, member: &str) -> Option<Step> {
     if context.observed.member(member).is_none() {
         let result = format!("{member} was replaced");

@@ -26,7 +26,7 @@ fn change_template(observed: &mut Observation) {
 }
 
 #[test]
-fn a_cluster_is_ready_only_when_it_serves_its_spec() {
+fn kstatus_reflects_the_cluster_state() {
     type Change = fn(&mut ClusterSpec, &mut Observation);
     let cases: &[(Change, &str)] = &[
         (|_, _| {}, "Ready AsExpected"),
@@ -124,10 +124,10 @@ fn a_restore_in_place_succeeds_only_after_the_last_restart_of_its_member() {
         min_revision: 0,
         is_clearing: false,
     });
-    let end = Action::UpdateIdentity(IdentityChange::RestoreFinished);
-    assert_eq!(decide(&spec, &observed, now()).action, end);
+    let finished = Action::UpdateIdentity(IdentityChange::RestoreFinished);
+    assert_eq!(decide(&spec, &observed, now()).action, finished);
     observed.members[0].pod.as_mut().unwrap().template_hash = "restoring-hash".into();
-    assert_ne!(decide(&spec, &observed, now()).action, end);
+    assert_ne!(decide(&spec, &observed, now()).action, finished);
 }
 
 #[test]
@@ -165,9 +165,9 @@ fn removing_bootstrap_restore_is_rejected_until_the_seed_has_its_data() {
     assert_eq!(kstatus(&decision.status), "Stalled InvalidSpec");
 }
 
-/// Otherwise the corrected task would be reported as ready without having run.
+/// If they were recorded, a corrected task with the same name would be reported as ready without having run.
 #[test]
-fn unstarted_tasks_and_dry_runs_do_not_use_up_their_name() {
+fn unstarted_tasks_and_dry_runs_are_not_recorded_as_started() {
     let is_recorded = |dry_run, step| {
         let undo = Some(UndoTask { dry_run, ..UndoTask::default() });
         let task = MetaStoreTask::new("t", TaskSpec { undo, ..TaskSpec::default() });

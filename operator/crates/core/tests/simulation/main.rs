@@ -20,7 +20,7 @@ use crate::model::{ENDLESS_REPAIR_STEPS, LONG_REPAIR_STEPS, World};
 
 /// The number of steps during which faults are injected.
 const FAULT_STEPS: usize = 150;
-/// The number of random runs per test, at an effort of 1.
+/// The number of random runs per test, before scaling by `metastore_mutations::seeds`.
 const RUNS: u64 = 300;
 
 /// Runs `run` and prints the trace if it panics.
@@ -58,7 +58,7 @@ fn inject_random_fault(world: &mut World, random: &mut StdRng) {
     match random.random_range(0..13) {
         0..=3 => {
             let steps = random.random_range(1..20);
-            world.sets.get_mut(name).unwrap().down = steps;
+            world.sets.get_mut(name).unwrap().down_steps = steps;
         }
         4 => {
             world.lose_volume(name, false);
@@ -88,7 +88,7 @@ fn inject_random_fault(world: &mut World, random: &mut StdRng) {
         10 => world.bring_node_back(name),
         11 => {
             world.tls = TlsMode::Required;
-            world.log("TLS between members");
+            world.log("enabling peer TLS");
         }
         _ => {
             world.spec.storage.retain.when_replaced =
@@ -119,7 +119,7 @@ fn random_faults_preserve_the_quorum_and_converge() {
 
 /// The model asserts that a repairing member is not restarted, and that no other member is removed meanwhile.
 #[test]
-fn repairs_are_left_alone_unless_they_never_finish() {
+fn only_stalled_repairs_are_interrupted() {
     for_each_seed(RUNS / 2, |seed| {
         let mut random = StdRng::seed_from_u64(seed);
         let mut world = World::new([3, 5][(seed % 2) as usize]);
@@ -174,7 +174,7 @@ fn lost_quorum_is_recovered_from_the_survivor() {
                 if random.random_bool(0.05)
                     && let Some(set) = world.sets.values_mut().next()
                 {
-                    set.down = 3;
+                    set.down_steps = 3;
                 }
                 maybe_crash(world, &mut random);
                 world.step();
@@ -247,7 +247,7 @@ fn step_until(world: &mut World, what: &str, steps: usize, condition: impl Fn(&W
 /// A new member loses its node before it starts or while it is catching up. Its replacement is added long before
 /// `learnerStuckAfter` (one hour, or 360 steps).
 #[test]
-fn lost_node_delays_scale_out_only_until_unhealthy_after() {
+fn learner_on_a_lost_node_is_replaced_after_the_unhealthy_timeout() {
     for has_started in [false, true] {
         let mut world = World::new(3);
         step_until(&mut world, "three voters", 60, |world| world.voters().len() == 3);
@@ -255,13 +255,13 @@ fn lost_node_delays_scale_out_only_until_unhealthy_after() {
         world.spec.replicas = 5;
         let lost = |world: &World| {
             let has_data =
-                |name: &str| world.volumes.get(name).is_some_and(|v| v.data_of.is_some());
+                |name: &str| world.volumes.get(name).is_some_and(|v| v.member_id.is_some());
             let mut names = world.sets.keys();
             names.find(|name| !before.contains(name) && has_data(name) == has_started).cloned()
         };
         step_until(&mut world, "a new member", 30, |world| lost(world).is_some());
         let lost = lost(&world).unwrap();
-        assert!(world.lose_node(&lost), "its node can be lost");
+        assert!(world.lose_node(&lost), "failed to inject the node loss");
         step_until(&mut world, "five voters", 60, |world| {
             world.voters().len() == 5 && world.sets.len() == 5
         });
@@ -284,7 +284,7 @@ fn cluster_bootstraps_and_scales_without_faults() {
 }
 
 /// The spec or an operator release has a typo in the image name, so the first member to restart does not come back.
-/// It is rolled back and keeps its volume. The next spec gets a fresh attempt.
+/// That member is rolled back and keeps its volume. The next spec change is rolled out normally.
 #[test]
 fn bad_template_is_rolled_back_without_losing_volumes() {
     for (replicas, is_operator_change) in [(1, false), (3, false), (5, false), (1, true), (3, true)]
@@ -312,7 +312,7 @@ fn bad_template_is_rolled_back_without_losing_volumes() {
     }
 }
 
-/// The user has changed nothing, and the next operator release may be a long way off.
+/// Without retries, a transient failure would block the update until the next spec change or operator release.
 #[test]
 fn bad_operator_template_is_retried_with_backoff() {
     let mut world = World::new(3);
@@ -348,7 +348,7 @@ fn rollout_restarts_the_leader_last_after_a_leadership_transfer() {
     let mut rolled = Vec::new();
     for _ in 0..60 {
         if let Action::Roll { name } = world.step() {
-            rolled.push((name.clone(), world.volumes[&name].data_of.unwrap(), world.leader));
+            rolled.push((name.clone(), world.volumes[&name].member_id.unwrap(), world.leader));
         }
     }
     assert_eq!(rolled.len(), 3, "each member restarts once");
@@ -362,13 +362,13 @@ fn peer_tls_is_enabled_without_an_outage() {
     for replicas in [1, 3, 5] {
         let mut world = World::new(replicas);
         world.tls = TlsMode::Disabled;
-        traced("TLS between members", &mut world, |world| {
+        traced("enabling peer TLS", &mut world, |world| {
             world.converge();
             world.tls = TlsMode::Required;
             let mut restarts = 0;
             for _ in 0..120 {
                 restarts += i32::from(matches!(world.step(), Action::Roll { .. }));
-                assert!(replicas == 1 || world.has_quorum(), "an outage");
+                assert!(replicas == 1 || world.has_quorum(), "the quorum was lost");
             }
             assert_eq!(restarts, 2 * replicas, "each member restarts twice");
             world.converge();

@@ -39,18 +39,17 @@ pub struct StatefulSet {
     /// Whether the member is configured to force a new cluster on startup.
     forced: bool,
     /// Steps until the Pod runs again.
-    pub down: u32,
-    /// When the Pod was created.
+    pub down_steps: u32,
     pod_created_at: Timestamp,
     /// When the node was lost. The Pod is not running, and its status is stale.
-    pub lost: Option<Timestamp>,
+    pub lost_at: Option<Timestamp>,
 }
 
 /// A volume claim.
 #[derive(Clone, Debug, Default)]
 pub struct Volume {
     /// The ID of the member whose data it holds, or `None` if it is empty.
-    pub data_of: Option<u64>,
+    pub member_id: Option<u64>,
     retired: bool,
     /// Steps left in the repair. Until then, the member neither serves clients nor counts toward the quorum.
     repair: u32,
@@ -83,9 +82,9 @@ pub struct World {
     restores: u32,
     test_restore: JobState,
     safety_backup: Option<JobPhase>,
-    /// Crashes the operator after this many calls plus one, if its next action has further calls to make.
+    /// The zero-based index of the API call after which the operator crashes, unless that call completes the action.
     pub crash_after: Option<u32>,
-    /// The number of such crashes so far.
+    /// The number of operator crashes so far.
     crashes: u32,
     /// Members whose local volumes are on cordoned nodes.
     pub stranded: Vec<String>,
@@ -130,11 +129,11 @@ impl World {
 
     /// Returns the generation and TLS mode of the effective spec, which after a rollback is the last known good one.
     pub fn effective(&self) -> (u64, TlsMode) {
-        let good = self.good().filter(|_| self.is_rolled_back());
+        let good = self.last_good().filter(|_| self.is_rolled_back());
         good.unwrap_or_else(|| self.desired())
     }
 
-    fn good(&self) -> Option<(u64, TlsMode)> {
+    fn last_good(&self) -> Option<(u64, TlsMode)> {
         let text = self.identity.as_ref()?.good_spec.as_ref()?;
         Some(serde_json::from_str(text).unwrap())
     }
@@ -145,7 +144,7 @@ impl World {
             Some(identity) => identity.cluster_id.is_some(),
             None => !self.volumes.is_empty(),
         };
-        let good = self.good().map(|(_, tls)| tls);
+        let good = self.last_good().map(|(_, tls)| tls);
         let tls = next_tls_mode(good, has_members, self.tls);
         (self.spec_generation(), tls)
     }
@@ -177,7 +176,7 @@ impl World {
         let identity = self.identity.as_ref();
         let bad = identity.and_then(|identity| identity.bad_template.as_ref());
         let is_operator_change =
-            self.good().map(|(generation, _)| generation) == Some(self.spec_generation());
+            self.last_good().map(|(generation, _)| generation) == Some(self.spec_generation());
         bad.is_some_and(|bad| {
             bad.generation == generation
                 && bad.template_hash == self.desired_hash()
@@ -189,7 +188,7 @@ impl World {
     pub fn upgrade_operator(&mut self) {
         self.generation += 1;
         self.operator_upgrades += 1;
-        self.log("a newer operator");
+        self.log("operator upgraded");
     }
 
     /// Returns the member's ID if it is running with intact data.
@@ -206,12 +205,12 @@ impl World {
     /// Corrupts a voter's storage, unless that could lose the quorum permanently.
     pub fn corrupt(&mut self, name: &str, steps: u32) -> bool {
         let is_voter = self.serving_id(name).is_some_and(|id| self.voters().contains(&id));
-        let is_damaged = is_voter && self.may_lose(name);
-        if is_damaged {
+        let is_injected = is_voter && self.may_lose(name);
+        if is_injected {
             self.volumes.get_mut(name).unwrap().repair = steps;
             self.log(&format!("{name} needs {steps} steps for a repair"));
         }
-        is_damaged
+        is_injected
     }
 
     /// Like `serving_id`, but includes a member that is repairing its storage.
@@ -219,11 +218,11 @@ impl World {
         let set = self.sets.get(name)?;
         let volume = self.volumes.get(name)?;
         let is_running =
-            set.replicas == 1 && set.down == 0 && set.lost.is_none() && !self.is_bad(set);
-        volume.data_of.filter(|_| is_running)
+            set.replicas == 1 && set.down_steps == 0 && set.lost_at.is_none() && !self.has_bad_image(set);
+        volume.member_id.filter(|_| is_running)
     }
 
-    fn is_bad(&self, set: &StatefulSet) -> bool {
+    fn has_bad_image(&self, set: &StatefulSet) -> bool {
         self.bad_generation.is_some_and(|bad| set.pod_hash.contains(&hash_of(bad)))
     }
 
@@ -239,8 +238,8 @@ impl World {
         let accepts = |scheme| schemes.split('+').any(|accepted| accepted == scheme);
         let is_single_member = self.list.len() == 1 || set.pod_hash == FORCED_TEMPLATE_HASH;
         let mut entries = self.list.iter().filter(|listed| listed.id == id);
-        let is_reached = entries.all(|entry| accepts(if is_tls(entry) { "https" } else { "http" }));
-        is_single_member || (is_reached && (accepts("https") || !self.list.iter().any(is_tls)))
+        let is_reachable = entries.all(|entry| accepts(if is_tls(entry) { "https" } else { "http" }));
+        is_single_member || (is_reachable && (accepts("https") || !self.list.iter().any(is_tls)))
     }
 
     pub fn voters(&self) -> Vec<u64> {
@@ -265,9 +264,9 @@ impl World {
         }
         let mut forced = Vec::new();
         for (name, set) in &mut self.sets {
-            if set.down > 0 && set.lost.is_none() {
-                set.down -= 1;
-                if set.down == 0 {
+            if set.down_steps > 0 && set.lost_at.is_none() {
+                set.down_steps -= 1;
+                if set.down_steps == 0 {
                     set.pod_hash = set.hash.clone();
                     if set.forced && set.replicas == 1 {
                         forced.push(name.clone());
@@ -278,12 +277,12 @@ impl World {
         let starts: Vec<_> = self
             .sets
             .iter()
-            .filter(|(_, set)| set.replicas == 1 && set.down == 0 && set.lost.is_none())
-            .filter(|(_, set)| !self.is_bad(set))
+            .filter(|(_, set)| set.replicas == 1 && set.down_steps == 0 && set.lost_at.is_none())
+            .filter(|(_, set)| !self.has_bad_image(set))
             .map(|(name, set)| (name.clone(), set.start.clone()))
             .collect();
         for (name, start) in starts {
-            let is_empty = self.volumes.get(&name).is_some_and(|v| v.data_of.is_none());
+            let is_empty = self.volumes.get(&name).is_some_and(|v| v.member_id.is_none());
             if is_empty {
                 self.start_empty(&name, &start);
             }
@@ -344,7 +343,7 @@ impl World {
             // The server exits, because it is configured to start only with existing data.
             StartMode::Run => return,
         };
-        self.volumes.get_mut(name).unwrap().data_of = Some(id);
+        self.volumes.get_mut(name).unwrap().member_id = Some(id);
     }
 
     pub fn observe(&mut self) -> Observation {
@@ -383,11 +382,11 @@ impl World {
                     phase: set.phase,
                     recorded_id: set.id,
                     join_list: set.join.clone(),
-                    pod: (set.replicas == 1 || set.lost.is_some()).then(|| PodObservation {
+                    pod: (set.replicas == 1 || set.lost_at.is_some()).then(|| PodObservation {
                         is_ready: is_listed && is_up && has_quorum,
-                        is_terminating: set.lost.is_some(),
+                        is_terminating: set.lost_at.is_some(),
                         template_hash: set.pod_hash.clone(),
-                        node_unresponsive_since: set.lost,
+                        node_unresponsive_since: set.lost_at,
                         started_at: Some(set.pod_created_at),
                         node: Some(format!("node-of-{name}")),
                         ..PodObservation::default()
@@ -477,7 +476,7 @@ impl World {
             Action::Scale { name, replicas } => {
                 let set = self.sets.get_mut(name).unwrap();
                 set.replicas = *replicas;
-                set.down = 1;
+                set.down_steps = 1;
             }
             Action::DeleteMember { name, deletes_claim } => {
                 self.assert_not_a_member(name, *deletes_claim);
@@ -541,7 +540,7 @@ impl World {
                 let set = self.sets.get_mut(name).unwrap();
                 set.hash = FORCED_TEMPLATE_HASH.into();
                 set.replicas = 1;
-                set.down = 2;
+                set.down_steps = 2;
             }
             Action::Task { step, .. } => {
                 let status = &mut self.task.as_mut().unwrap().status;
@@ -596,8 +595,8 @@ impl World {
             StartMode::Run => MemberPhase::Running,
         };
         let identity = self.identity.as_ref();
-        let is_restored = identity.is_some_and(|identity| identity.restore.is_some());
-        let prefix = if is_restored && *start == StartMode::Bootstrap {
+        let is_restoring = identity.is_some_and(|identity| identity.restore.is_some());
+        let prefix = if is_restoring && *start == StartMode::Bootstrap {
             names::RESTORING_HASH_PREFIX
         } else {
             ""
@@ -616,8 +615,8 @@ impl World {
                 },
                 start: start.clone(),
                 forced: false,
-                down: 2,
-                lost: None,
+                down_steps: 2,
+                lost_at: None,
                 pod_created_at: self.now,
             },
         );
@@ -642,7 +641,7 @@ impl World {
         }
         let set = self.sets.get_mut(name).unwrap();
         set.hash = observed.desired_template_hash.clone();
-        set.down = 3;
+        set.down_steps = 3;
         set.pod_created_at = self.now;
     }
 
@@ -657,13 +656,13 @@ impl World {
             for name in self.sets.keys().filter(|name| self.is_repairing(name)) {
                 assert!(
                     is_surplus && self.running_id(name) == Some(id),
-                    "a removal during the repair of {name}"
+                    "a voter was removed during the repair of {name}"
                 );
             }
-            let others = self.voters();
-            let up = others.iter().filter(|v| **v != id && self.is_up(**v)).count();
+            let voters = self.voters();
+            let up = voters.iter().filter(|v| **v != id && self.is_up(**v)).count();
             assert!(
-                others.len() > 1 && up >= quorum(others.len() - 1),
+                voters.len() > 1 && up >= quorum(voters.len() - 1),
                 "a removal broke the quorum"
             );
         }
@@ -675,11 +674,11 @@ impl World {
     fn assert_not_a_member(&self, name: &str, deletes: bool) {
         let identity = self.identity.as_ref().unwrap();
         let survivor = identity.recovering.clone();
-        let is_restored = identity.restore.as_ref().is_some_and(|r| r.is_clearing);
-        if (is_restored || survivor.is_some_and(|survivor| survivor != name)) && !deletes {
+        let is_restoring = identity.restore.as_ref().is_some_and(|r| r.is_clearing);
+        if (is_restoring || survivor.is_some_and(|survivor| survivor != name)) && !deletes {
             return;
         }
-        let Some(id) = self.volumes.get(name).and_then(|volume| volume.data_of) else {
+        let Some(id) = self.volumes.get(name).and_then(|volume| volume.member_id) else {
             return;
         };
         assert!(
@@ -697,12 +696,12 @@ impl World {
     }
 
     /// Deletes or wipes a member's volume, unless that could lose the quorum permanently.
-    pub fn lose_volume(&mut self, name: &str, only_data: bool) -> bool {
+    pub fn lose_volume(&mut self, name: &str, wipe_only: bool) -> bool {
         if !self.may_lose(name) {
             return false;
         }
-        if only_data {
-            self.volumes.get_mut(name).unwrap().data_of = None;
+        if wipe_only {
+            self.volumes.get_mut(name).unwrap().member_id = None;
             self.log(&format!("volume of {name} wiped"));
         } else {
             self.volumes.remove(name);
@@ -711,7 +710,7 @@ impl World {
         true
     }
 
-    /// The user notices that members are not starting and fixes the spec.
+    /// Simulates the user correcting a bad image in the spec.
     pub fn fix_template(&mut self) {
         if self.bad_generation.take().is_some() {
             self.generation += 1;
@@ -736,10 +735,10 @@ impl World {
     /// bootstrapped, because it cannot be replaced before then.
     pub fn lose_node(&mut self, name: &str) -> bool {
         let is_bootstrapped = self.identity.as_ref().is_some_and(|i| i.cluster_id.is_some());
-        let has_data = self.volumes.get(name).is_some_and(|v| v.data_of.is_some());
+        let has_data = self.volumes.get(name).is_some_and(|v| v.member_id.is_some());
         let is_lost = is_bootstrapped && (!has_data || self.may_lose(name));
         if is_lost {
-            self.sets.get_mut(name).unwrap().lost = Some(self.now);
+            self.sets.get_mut(name).unwrap().lost_at = Some(self.now);
             self.log(&format!("node of {name} lost"));
         }
         is_lost
@@ -747,30 +746,30 @@ impl World {
 
     pub fn bring_node_back(&mut self, name: &str) {
         let set = self.sets.get_mut(name).unwrap();
-        if set.lost.take().is_some() {
-            set.down = 2;
+        if set.lost_at.take().is_some() {
+            set.down_steps = 2;
             self.log(&format!("node of {name} is back"));
         }
     }
 
     /// Whether the other voters with intact data still form a quorum.
     pub fn may_lose(&self, name: &str) -> bool {
-        let Some(id) = self.volumes.get(name).and_then(|volume| volume.data_of) else {
+        let Some(id) = self.volumes.get(name).and_then(|volume| volume.member_id) else {
             return false;
         };
         let is_bootstrapped = self.identity.as_ref().is_some_and(|i| i.cluster_id.is_some());
         let voters = self.voters();
-        let safe = voters
+        let intact_voters = voters
             .iter()
             .filter(|v| **v != id)
             .filter(|v| {
                 self.volumes.iter().any(|(name, volume)| {
-                    let is_lost = self.sets.get(name).is_some_and(|set| set.lost.is_some());
-                    volume.data_of == Some(**v) && !is_lost && volume.repair == 0
+                    let is_lost = self.sets.get(name).is_some_and(|set| set.lost_at.is_some());
+                    volume.member_id == Some(**v) && !is_lost && volume.repair == 0
                 })
             })
             .count();
-        is_bootstrapped && safe >= quorum(voters.len())
+        is_bootstrapped && intact_voters >= quorum(voters.len())
     }
 
     pub fn step(&mut self) -> Action {
@@ -782,7 +781,7 @@ impl World {
         self.status = decision.status.clone();
         self.act(&observed, &decision.action);
         assert!(self.bootstraps <= 1 + self.restores, "bootstrapped too many times");
-        // A crash in a later action is a separate case.
+        // An injected crash applies to this step only.
         self.crash_after = None;
         decision.action
     }
@@ -843,7 +842,7 @@ impl World {
             .sets
             .keys()
             .filter(|name| {
-                let volume = self.volumes.get(*name).and_then(|volume| volume.data_of);
+                let volume = self.volumes.get(*name).and_then(|volume| volume.member_id);
                 volume.is_some_and(|id| voters.contains(&id))
             })
             .cloned()
@@ -854,7 +853,7 @@ impl World {
         };
         // Before recovering the quorum, the user deletes the lost nodes and thus their Pods.
         for set in self.sets.values_mut() {
-            set.lost = None;
+            set.lost_at = None;
         }
         for other in names {
             self.volumes.remove(&other);
@@ -886,7 +885,7 @@ impl World {
         }
         // The user has deleted the lost nodes and thus their Pods.
         for set in self.sets.values_mut() {
-            set.lost = None;
+            set.lost_at = None;
         }
         if is_all_lost {
             self.volumes.clear();

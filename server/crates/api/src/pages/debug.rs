@@ -36,9 +36,9 @@ pub(super) async fn handle<B>(
 /// etcd's expvar variables, where MetaStore has an equivalent.
 fn variables(member: &Member) -> HttpResponse {
     let status = member.replication.status();
-    let entries = |last: u64| last + 1;
+    let to_etcd_index = |index: u64| index + 1;
     let applied = member.applied_index();
-    let committed = status.committed.map_or(0, |last| entries(last.index));
+    let committed = status.committed.map_or(0, |last| to_etcd_index(last.index));
     let state = match (member.replication.is_leader(), status.is_learner, status.leader) {
         (true, _, _) => "StateLeader",
         (_, true, _) => "StateLearner",
@@ -52,7 +52,7 @@ fn variables(member: &Member) -> HttpResponse {
         .progress()
         .into_iter()
         .map(|peer| {
-            let matched = peer.matched.map_or(0, |last| entries(last.index));
+            let matched = peer.matched.map_or(0, |last| to_etcd_index(last.index));
             (hex(peer.id), json!({ "match": matched }))
         })
         .collect();

@@ -25,12 +25,12 @@ const DELETION_PATH: &str = "/deletion.json";
 const HISTORY_PATH: &str = "/history.json";
 /// Maximum prefixes per response.
 const PREFIXES_MAX: usize = 1000;
-/// Maximum names per response.
+/// Maximum key names per response.
 const NAMES_MAX: usize = 100;
 /// Limits concurrent key scans, so that they do not starve other clients of disk I/O.
 static SCAN_PERMITS: Semaphore = Semaphore::const_new(2);
 
-/// Handles a request for one of these paths. Returns `None` for others.
+/// Handles a request for web UI data. Returns `None` for other paths.
 pub(super) async fn handle<B>(member: &Arc<Member>, request: &Request<B>) -> Option<HttpResponse> {
     let path = request.uri().path();
     if ![RECENT_PATH, PREFIXES_PATH, NAMES_PATH, DELETION_PATH, HISTORY_PATH].contains(&path) {
@@ -70,7 +70,7 @@ fn parameter<B>(request: &Request<B>, name: &str) -> Vec<u8> {
 
 async fn recent<B>(member: &Member, request: &Request<B>) -> Result<Value, RequestError> {
     let credentials = credentials(request.headers(), request.extensions());
-    // Logging in needs a quorum, so the status of a member without one must not need a login.
+    // Allow anonymous clients: logging in needs a quorum, and the status must remain visible when quorum is lost.
     let is_anonymous = match member.keyspace.check_identified(&credentials).await {
         Err(EtcdError::UserEmpty) => true,
         checked => checked.map(|()| false)?,
@@ -84,7 +84,7 @@ async fn recent<B>(member: &Member, request: &Request<B>) -> Result<Value, Reque
     Ok(recent)
 }
 
-/// Returns the result of `read`, if the client may read the range both before and after it.
+/// Returns the result of `read`, if the client may read the range and permissions did not change during the read.
 async fn authorized<B, T>(
     member: &Member,
     request: &Request<B>,
@@ -139,7 +139,7 @@ async fn history<B>(member: &Member, request: &Request<B>) -> Result<Value, Requ
     }))
 }
 
-/// Returns prefixes or names below a prefix, if the client may read all of them.
+/// Lists the child prefixes or key names under a prefix, if the client may read the whole prefix.
 async fn browse<B>(member: &Member, request: &Request<B>) -> Result<Value, RequestError> {
     let prefix = parameter(request, "prefix");
     let key: &[u8] = if prefix.is_empty() { b"\0" } else { &prefix };
@@ -158,8 +158,7 @@ async fn scan<B>(
     let reader = member.keyspace.reader();
     let wants_prefixes = request.uri().path() == PREFIXES_PATH;
     // The web UI cancels its search on each keystroke, which drops this future and with it the receiver.
-    let (client, _receiver) = oneshot::channel::<()>();
-    // The scan may visit many keys.
+    let (sender, _receiver) = oneshot::channel::<()>();
     let work = tokio::task::spawn_blocking(move || {
         // Hold the permit here, since the scan may outlive the request.
         let _permit = permit;
@@ -169,7 +168,7 @@ async fn scan<B>(
         let words = words.split(u8::is_ascii_whitespace);
         let words = words.filter(|word| !word.is_empty()).map(<[u8]>::to_vec);
         let words: Vec<_> = words.collect();
-        let names = reader.names(&prefix, &words, &after, NAMES_MAX, &|| client.is_closed());
+        let names = reader.names(&prefix, &words, &after, NAMES_MAX, &|| sender.is_closed());
         names.map(names_json)
     });
     Ok(work.await.map_err(|_| EtcdError::Stopped)??)

@@ -1,7 +1,7 @@
 //! AppendEntries and heartbeats, pipelined with in-order responses.
 //!
-//! A connection carries successive sessions, one per call to openraft's `stream_append`. A cancelled session leaves
-//! responses behind, so each response carries its session number.
+//! A connection carries successive sessions, one per call to openraft's `stream_append`. Responses to a cancelled
+//! session may still arrive, so each response carries its session number.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -52,7 +52,7 @@ pub(crate) struct AppendClient {
     link: Arc<Link>,
     /// Never locked. The mutex only makes this type `Sync`, as openraft requires.
     connection: Mutex<Option<AppendConnection>>,
-    /// Kept across calls, because openraft cancels slow heartbeats.
+    /// The dial in progress. Kept across calls, because openraft cancels slow heartbeats.
     connecting: Option<JoinHandle<std::result::Result<Connection, DialError>>>,
 }
 
@@ -60,27 +60,26 @@ struct AppendConnection {
     connection: Connection,
     session: u64,
     /// False while a frame is being written and after an error.
-    clean: bool,
+    reusable: bool,
     /// When the wait for a response began. Outlives sessions, because openraft cancels a heartbeat long
     /// before its response is overdue.
     waiting_since: Option<Instant>,
 }
 
 impl AppendConnection {
-    /// Whether another session can use the connection.
     fn is_usable(&mut self, progress_timeout: Duration) -> bool {
         // Drain late responses to cancelled sessions, and detect EOF.
         while let Some(response) =
             self.connection.reader.next::<peer::AppendResponse>().now_or_never()
         {
             self.waiting_since = None;
-            self.clean &= matches!(response, Ok(Some(_)));
-            if !self.clean {
+            self.reusable &= matches!(response, Ok(Some(_)));
+            if !self.reusable {
                 break;
             }
         }
         let overdue = self.waiting_since.is_some_and(|since| since.elapsed() > progress_timeout);
-        self.clean && !overdue
+        self.reusable && !overdue
     }
 }
 
@@ -92,12 +91,12 @@ enum Event {
     Aborted,
 }
 
-/// Keeps the connection for this member's next term as leader, when it may be unable to open a new one.
+/// Pools the connection for this member's next term as leader, because dialing may fail by then.
 impl Drop for AppendClient {
     fn drop(&mut self) {
         let timeout = self.link.progress_timeout();
         if let Some(idle) = self.connection.get_mut().take()
-            && idle.clean
+            && idle.reusable
             && idle.waiting_since.is_none_or(|since| since.elapsed() <= timeout)
         {
             self.link.idle_appends.lock().push((idle.connection, idle.session));
@@ -148,7 +147,7 @@ impl AppendClient {
         let link = &self.link;
         while let Some((connection, session)) = link.idle_appends.lock().pop() {
             let mut idle =
-                AppendConnection { connection, session, clean: true, waiting_since: None };
+                AppendConnection { connection, session, reusable: true, waiting_since: None };
             if idle.is_usable(timeout) {
                 *current = Some(idle);
                 return Ok(());
@@ -163,7 +162,7 @@ impl AppendClient {
         let connection =
             result.unwrap_or_else(|error| Err(DialError::Unreachable(error.to_string())))?;
         *self.connection.get_mut() =
-            Some(AppendConnection { connection, session: 0, clean: true, waiting_since: None });
+            Some(AppendConnection { connection, session: 0, reusable: true, waiting_since: None });
         Ok(())
     }
 
@@ -201,7 +200,7 @@ impl AppendClient {
                     sent.push_back((now, bytes));
                     sent_bytes += bytes;
                     connection.waiting_since.get_or_insert(now);
-                    connection.clean = false;
+                    connection.reusable = false;
                     writer.put(&request_to_message(request, session, link.matched_index(term)));
                     let flushed = tokio::select! {
                         flushed = writer.flush_within(timeout) => flushed,
@@ -210,9 +209,9 @@ impl AppendClient {
                     if let Err(error) = flushed {
                         break error.to_string();
                     }
-                    connection.clean = true;
+                    connection.reusable = true;
                 }
-                // Flow control: a follower responds after syncing, so this bounds what a slow one must buffer.
+                // Flow control: followers respond after syncing, so this bounds what a slow follower must buffer.
                 let has_capacity = sent.len() < REQUESTS_IN_FLIGHT_MAX && sent_bytes < bytes_max;
                 let oldest = sent.front().map(|(at, _)| *at);
                 let waiting = oldest.is_some();
@@ -270,7 +269,7 @@ impl AppendClient {
                     Err(reason) => break reason,
                 }
             };
-            connection.clean = false;
+            connection.reusable = false;
             link.counters.append_failures.fetch_add(1, Ordering::Relaxed);
             yield Err(unreachable(failure));
         }
@@ -373,7 +372,7 @@ fn response_to_message(session: u64, response: Response) -> peer::AppendResponse
     peer::AppendResponse { session, result: Some(result) }
 }
 
-/// The receiving side: passes requests to the core until the connection closes.
+/// The receiving side: passes requests to openraft until the connection closes.
 pub(crate) async fn serve_appends(
     connection: Connection,
     raft: RaftNode,
@@ -447,7 +446,6 @@ fn send_keepalive(responses: &mpsc::Sender<peer::AppendResponse>) {
     let _ = responses.try_send(peer::AppendResponse::default());
 }
 
-/// Handles the requests of one session.
 async fn serve_session(
     session: u64,
     mut requests: mpsc::Receiver<Request>,

@@ -257,7 +257,7 @@ pub(crate) fn read_index_from_message(
         Outcome::NoLeader => Err(ReadIndexError::NoLeader),
         Outcome::LeaderChanged => Err(ReadIndexError::LeaderChanged),
         Outcome::TimedOut => Err(ReadIndexError::TimedOut),
-        // It is the leader that has stopped, so the reader should retry.
+        // The leader has stopped, not this member, so return a retryable error.
         Outcome::Stopped => Err(ReadIndexError::NoLeader),
     }
 }

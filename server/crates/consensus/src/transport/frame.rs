@@ -29,10 +29,9 @@ use crate::peers::BoxedStream;
 /// and TLS with 0x16.
 pub(crate) const MAGIC: &[u8] = b"metastore-peer\n";
 
-/// The protocol version.
-pub(crate) const PROTOCOL: u32 = 1;
+pub(crate) const PROTOCOL_VERSION: u32 = 1;
 
-/// Maximum message size. Anything larger comes from a broken or foreign sender: a batch is at most 1 MiB or one entry,
+/// Maximum message size. Anything larger comes from a faulty or non-peer sender: a batch is at most 1 MiB or one entry,
 /// and the request size limit bounds an entry.
 const MESSAGE_BYTES_MAX: usize = 256 * 1024 * 1024;
 
@@ -253,7 +252,6 @@ pub fn put_frame<M: Message>(buffer: &mut BytesMut, message: &M) {
     header.put_u32_le(checksum);
 }
 
-/// Splits a connection into its reading and writing halves.
 pub(crate) fn split(
     stream: BoxedStream,
     counters: Arc<PeerCounters>,

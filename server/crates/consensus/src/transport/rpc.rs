@@ -76,7 +76,7 @@ impl RpcClient {
         tokio::time::timeout(timeout, completed).await.unwrap_or(Err(PeerError::TimedOut))
     }
 
-    /// Closes the connection unless it is new. For callers that detect a dead connection before the kernel does.
+    /// Closes a connection that seems dead, unless it was opened within the connect timeout.
     pub(crate) fn reset(&self) {
         self.reset.notify_waiters();
     }
@@ -129,17 +129,17 @@ impl Client {
         interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let opened = Instant::now();
         let mut next_id = PING_ID;
-        let mut next = Next::Call(first);
+        let mut next = Event::Call(first);
         loop {
             match next {
-                Next::Call(call) => {
-                    // Time without a pending call does not count.
+                Event::Call(call) => {
+                    // Idle time does not count towards the liveness timeout.
                     if pending.lock().is_empty() {
                         interval.reset();
                     }
                     enqueue(&mut writer, &pending, &mut next_id, call);
                 }
-                Next::Tick => {
+                Event::Tick => {
                     let waiting = !pending.lock().is_empty();
                     match liveness.tick(waiting, received.load(Ordering::Relaxed)) {
                         LivenessAction::Alive => {}
@@ -166,10 +166,10 @@ impl Client {
             }
             next = tokio::select! {
                 call = calls.recv() => match call {
-                    Some(call) => Next::Call(call),
+                    Some(call) => Event::Call(call),
                     None => break,
                 },
-                _ = interval.tick(), if !pending.lock().is_empty() => Next::Tick,
+                _ = interval.tick(), if !pending.lock().is_empty() => Event::Tick,
                 _ = &mut responses => break,
                 // A call that had to connect first may time out on a healthy connection, so do not reset a recent one.
                 () = self.reset.notified(), if opened.elapsed() > self.dialer.timeouts.connect => break,
@@ -182,14 +182,13 @@ impl Client {
     }
 }
 
-/// The connection task's next event.
-enum Next {
+enum Event {
     Call(Call),
     Tick,
 }
 
 /// Distinguishes a slow handler from a dead connection. A client that is waiting for a response sends a ping after one
-/// silent interval, and closes the connection after a second.
+/// silent interval, and closes the connection after two.
 #[derive(Default)]
 pub struct Liveness {
     received: u64,
@@ -199,11 +198,11 @@ pub struct Liveness {
 /// What to do with a connection after a liveness check.
 #[derive(Debug, PartialEq, Eq)]
 pub enum LivenessAction {
-    /// Keep it.
+    /// Keep the connection.
     Alive,
     /// Send a ping.
     Ping,
-    /// Close it.
+    /// Close the connection.
     Dead,
 }
 
@@ -275,7 +274,7 @@ pub(crate) type CallHandler =
 /// The server side: handles calls until the connection closes.
 pub(crate) async fn serve_calls(connection: Connection, handler: CallHandler) {
     let Connection { mut reader, writer } = connection;
-    // Large enough for all responses, since each one holds permits.
+    // Each response holds at least `CALL_BYTES_MIN` permits, which bounds their number.
     let (responses, receiver) = mpsc::channel((CALL_BYTES_MAX / CALL_BYTES_MIN) as usize);
     let mut writing = tokio::spawn(write_responses(writer, receiver));
     let permits = Arc::new(Semaphore::new(CALL_BYTES_MAX as usize));
@@ -314,7 +313,7 @@ pub(crate) async fn serve_calls(connection: Connection, handler: CallHandler) {
         };
         tokio::spawn(async move {
             let result = work.await;
-            // The permit travels with the response, so that unread responses hold it.
+            // Hold the permit until the response is written, as backpressure on a client that does not read.
             let response = peer::CallResponse { id: request.id, result: Some(result) };
             let _ = responses.send((response, Some(permit))).await;
         });

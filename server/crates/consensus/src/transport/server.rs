@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use super::append::serve_appends;
 use super::control::{self, ControlService, method};
 use super::dialer::{Connection, Dialer};
-use super::frame::{FrameWriter, PROTOCOL, split};
+use super::frame::{FrameWriter, PROTOCOL_VERSION, split};
 use super::leader_loss::LeaderLossDetector;
 use super::rpc::{CallHandler, serve_calls};
 use super::snapshot::SnapshotService;
@@ -115,7 +115,7 @@ impl PeerServer {
         writer.put(&peer::Welcome {
             rejection: rejection.into(),
             reason,
-            protocol: PROTOCOL,
+            protocol: PROTOCOL_VERSION,
             cluster_id: self.dialer.identity.cluster_id,
             member: self.dialer.identity.member_id,
         });
@@ -127,16 +127,16 @@ impl PeerServer {
         Some(())
     }
 
-    /// Validates a `Hello`. Unknown senders are accepted, because this member's directory may be out of date.
+    /// Validates a `Hello`. Unknown senders are accepted, because the local member list may be out of date.
     fn validate_hello(&self, hello: &peer::Hello) -> (peer::Rejection, String) {
         let identity = self.dialer.identity;
-        if hello.protocol != PROTOCOL {
-            let reason = format!("this member speaks protocol {PROTOCOL}");
+        if hello.protocol != PROTOCOL_VERSION {
+            let reason = format!("this member speaks protocol {PROTOCOL_VERSION}");
             (peer::Rejection::Protocol, reason)
         } else if hello.cluster_id != identity.cluster_id {
             let reason = format!("this is cluster {:x}", identity.cluster_id);
             (peer::Rejection::Cluster, reason)
-        } else if self.dialer.directory.is_removed(MemberId(hello.sender)) {
+        } else if self.dialer.resolver.is_removed(MemberId(hello.sender)) {
             let reason = format!("member {:x} was removed", hello.sender);
             (peer::Rejection::Removed, reason)
         } else if hello.target != identity.member_id {
@@ -151,7 +151,7 @@ impl PeerServer {
 
     async fn serve(self: Arc<Self>, identified: IdentifiedConnection) {
         let IdentifiedConnection { mut connection, sender, mut channel } = identified;
-        // A standby connection names its channel when it is needed.
+        // A standby connection idles here until a second `Hello` assigns its channel.
         if channel == peer::Channel::Unspecified
             && let Ok(Some(hello)) = connection.reader.next::<peer::Hello>().await
             && self.respond_to_hello(&hello, &mut connection.writer).await.is_some()
@@ -180,7 +180,7 @@ impl PeerServer {
             let server = server.clone();
             async move {
                 // The sender may have been removed since it connected.
-                if server.dialer.directory.is_removed(MemberId(sender)) {
+                if server.dialer.resolver.is_removed(MemberId(sender)) {
                     return peer::call_response::Result::Removed(true);
                 }
                 to_call_result(match method {
@@ -197,9 +197,9 @@ impl PeerServer {
 
     fn application_handler(self: &Arc<Self>, sender: u64) -> CallHandler {
         let handler = self.dialer.handler.clone();
-        let directory = self.dialer.directory.clone();
+        let resolver = self.dialer.resolver.clone();
         Arc::new(move |method, body| {
-            if directory.is_removed(MemberId(sender)) {
+            if resolver.is_removed(MemberId(sender)) {
                 return futures::future::ready(peer::call_response::Result::Removed(true)).boxed();
             }
             handler.call(MemberId(sender), method, body).map(to_call_result).boxed()
@@ -230,7 +230,6 @@ fn to_call_result(result: Result<bytes::Bytes, impl ToString>) -> peer::call_res
     }
 }
 
-/// A connection from an identified peer.
 struct IdentifiedConnection {
     connection: Connection,
     sender: u64,

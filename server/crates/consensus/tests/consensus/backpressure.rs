@@ -1,5 +1,4 @@
-//! Backpressure from slow disks, busy peers and full queues delays work, without stopping a member or losing a
-//! response.
+//! Slow disks, busy peers and full queues must only delay work, not stop a member or lose a response.
 
 use std::io;
 use std::path::Path;
@@ -15,7 +14,7 @@ use super::cluster::{
     with_timeout,
 };
 
-/// The log's fatal queue limit.
+/// The size limit of the log's write queue. Exceeding it is fatal.
 const QUEUE_BYTES_MAX: usize = 6 << 20;
 /// The backpressure limit.
 const IN_FLIGHT_BYTES_MAX: usize = 512 << 10;
@@ -200,7 +199,7 @@ async fn calls_above_the_concurrency_limit_are_queued() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn excess_readers_join_the_next_round() {
+async fn excess_reads_join_the_next_read_index_round() {
     let cluster = Cluster::of(3, test_options()).await;
     let leader = cluster.leader().await;
     cluster.propose("before").await;

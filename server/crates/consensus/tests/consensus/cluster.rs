@@ -13,7 +13,7 @@ use metastore_consensus::state_machine::LogPosition;
 use metastore_consensus::testing::SharedTcpListener;
 use metastore_consensus::{
     BoxedStream, ChangeError, Consensus, ConsensusOptions, EntryLog, HandlerError, Listener,
-    MembershipChange, PeerAddress, PeerDirectory, PeerHandler, ProposeError, ReadIndexError,
+    MembershipChange, PeerAddress, PeerResolver, PeerHandler, ProposeError, ReadIndexError,
     StartError, bootstrap_cluster,
 };
 use metastore_proto::MemberId;
@@ -28,7 +28,7 @@ use super::toy::Toy;
 pub const CLUSTER: u64 = 0xc1;
 /// The timeout for any wait. Generous, because many tests share few cores.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
-const POLL: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Method of [`PeerHandler::call`]: propose the body and return the index.
 pub const FORWARD: u32 = 1;
@@ -44,7 +44,7 @@ const SLOW_DELAY: Duration = Duration::from_secs(3);
 /// Polls `probe` until it returns a value. Panics with `reason` on timeout.
 pub async fn eventually<T>(reason: &str, probe: impl FnMut() -> Option<T>) -> T {
     let probed = eventually_or_none(probe).await;
-    probed.unwrap_or_else(|| panic!("still waiting: {reason}"))
+    probed.unwrap_or_else(|| panic!("timed out waiting for: {reason}"))
 }
 
 async fn eventually_or_none<T>(mut probe: impl FnMut() -> Option<T>) -> Option<T> {
@@ -54,7 +54,7 @@ async fn eventually_or_none<T>(mut probe: impl FnMut() -> Option<T>) -> Option<T
         if probed.is_some() || Instant::now() >= deadline {
             return probed;
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -62,7 +62,7 @@ async fn eventually_or_none<T>(mut probe: impl FnMut() -> Option<T>) -> Option<T
 pub async fn with_timeout<T>(reason: &str, future: impl Future<Output = T>) -> T {
     match tokio::time::timeout(TIMEOUT, future).await {
         Ok(value) => value,
-        Err(_) => panic!("still waiting: {reason}"),
+        Err(_) => panic!("timed out waiting for: {reason}"),
     }
 }
 
@@ -125,12 +125,12 @@ impl PeerHandler for HandlerCalls {
     }
 }
 
-pub struct Directory {
+pub struct Resolver {
     pub network: Arc<Network>,
     pub toy: Arc<Toy>,
 }
 
-impl PeerDirectory for Directory {
+impl PeerResolver for Resolver {
     fn addresses(&self, member: MemberId) -> Vec<PeerAddress> {
         self.network.address(member.0).into_iter().collect()
     }
@@ -140,7 +140,6 @@ impl PeerDirectory for Directory {
     }
 }
 
-/// A running member.
 pub struct Member {
     pub consensus: Consensus,
     pub toy: Arc<Toy>,
@@ -170,7 +169,6 @@ pub fn stable_options() -> ConsensusOptions {
 }
 
 impl Cluster {
-    /// Creates an empty cluster.
     pub fn new(options: ConsensusOptions) -> Self {
         Self {
             directory: tempfile::tempdir().unwrap(),
@@ -223,7 +221,7 @@ impl Cluster {
         &self.members[&member].consensus
     }
 
-    /// Waits until all reachable members agree on a leader.
+    /// Waits until all running members agree on a leader.
     pub async fn leader(&self) -> u64 {
         self.leader_among(self.members.keys().copied().collect()).await
     }
@@ -268,7 +266,7 @@ impl Cluster {
                 }
             }
             assert!(Instant::now() < deadline, "no member accepts a proposal");
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -309,7 +307,7 @@ impl Cluster {
         let changed = async {
             loop {
                 match consensus.change_membership(change, command.clone()).await {
-                    Err(ChangeError::InProgress) => tokio::time::sleep(POLL).await,
+                    Err(ChangeError::InProgress) => tokio::time::sleep(POLL_INTERVAL).await,
                     result => return result,
                 }
             }
@@ -330,7 +328,7 @@ impl Cluster {
                 Err(ReadIndexError::Stopped) => panic!("the member has stopped"),
                 Err(_) => assert!(Instant::now() < deadline, "no read index"),
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -382,7 +380,7 @@ pub fn start_member_with(
         options,
         log,
         toy.clone(),
-        Arc::new(Directory { network: network.clone(), toy: toy.clone() }),
+        Arc::new(Resolver { network: network.clone(), toy: toy.clone() }),
         Arc::new(PartitionableConnector { network: network.clone(), member }),
         move || {
             listener.set_nonblocking(true)?;

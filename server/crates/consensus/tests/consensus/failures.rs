@@ -76,7 +76,7 @@ async fn a_dead_follower_is_retried_with_backoff() {
     };
     // Skip the first attempts, which have a short backoff.
     let before = attempts(&cluster);
-    eventually("the leader notices", || (attempts(&cluster) > before + 5).then_some(())).await;
+    eventually("several retries", || (attempts(&cluster) > before + 5).then_some(())).await;
     let (before, started) = (attempts(&cluster), Instant::now());
     while started.elapsed() < Duration::from_secs(2) {
         cluster.propose("meanwhile").await;
@@ -99,7 +99,7 @@ async fn an_isolated_leader_reports_no_leader_and_rejoins_as_a_follower() {
         (status.leader.is_none() && !status.is_leader).then_some(())
     })
     .await;
-    let read = with_timeout("a read on it fails", cluster.consensus(leader).read_index()).await;
+    let read = with_timeout("a read on the old leader", cluster.consensus(leader).read_index()).await;
     assert!(
         matches!(
             read,
@@ -130,10 +130,10 @@ async fn an_isolated_follower_reports_no_leader_and_does_not_disrupt_the_cluster
     })
     .await;
     assert_eq!(
-        with_timeout("a read on it", cluster.consensus(follower).read_index()).await,
+        with_timeout("a follower read", cluster.consensus(follower).read_index()).await,
         Err(ReadIndexError::NoLeader)
     );
-    // Long enough for some campaigns.
+    // Long enough for the follower to attempt an election.
     let started = Instant::now();
     while started.elapsed() < Duration::from_secs(2) {
         cluster.consensus(leader).propose(Bytes::from_static(b"meanwhile")).await.unwrap();
@@ -157,7 +157,7 @@ async fn an_isolated_follower_reports_no_leader_and_does_not_disrupt_the_cluster
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_call_over_a_dead_connection_fails_soon_and_the_next_one_works() {
+async fn a_dead_connection_is_detected_and_replaced() {
     let cluster = Cluster::of(3, test_options()).await;
     let caller = cluster.consensus(1);
     let call = || caller.call_peer(MemberId(2), ECHO, Bytes::from_static(b"hello"), TIMEOUT);
@@ -212,7 +212,7 @@ async fn a_failed_transfer_does_not_stop_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_wiped_follower_catches_up_only_when_a_quorum_without_it_confirms_the_leader() {
+async fn recovery_of_a_wiped_follower_requires_a_quorum_of_the_others() {
     let mut cluster = Cluster::of(3, test_options()).await;
     let leader = cluster.leader().await;
     let follower = leader % 3 + 1;
@@ -237,25 +237,25 @@ async fn a_wiped_follower_catches_up_only_when_a_quorum_without_it_confirms_the_
 struct FailingLog {
     log: RaftLog,
     failed: Arc<AtomicBool>,
-    /// Disk reads block on this lock, holding a reference to it meanwhile.
+    /// Disk reads block on this lock. The `Arc`'s reference count shows whether a read is blocked.
     read_lock: Arc<tokio::sync::Mutex<()>>,
     /// The method that panics.
     panics_in: Arc<parking_lot::Mutex<&'static str>>,
 }
 
 impl FailingLog {
-    fn enter(&self, method: &str) {
+    fn maybe_panic(&self, method: &str) {
         assert_ne!(*self.panics_in.lock(), method, "injected panic");
     }
 }
 
 impl EntryLog for FailingLog {
     fn write_hints(&self) {
-        self.enter("write_hints");
+        self.maybe_panic("write_hints");
     }
 
     fn append(&self, entries: Vec<LogEntry>, done: Completion) {
-        self.enter("append");
+        self.maybe_panic("append");
         if self.failed.load(Ordering::Relaxed) {
             done(Err(io::Error::other("the disk is gone")));
         } else {
@@ -284,7 +284,7 @@ impl EntryLog for FailingLog {
     }
 
     fn read(&self, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<LogEntry>> {
-        self.enter("read");
+        self.maybe_panic("read");
         if self.log.is_only_on_disk(from) {
             drop(futures::executor::block_on(self.read_lock.clone().lock_owned()));
         }
@@ -300,7 +300,7 @@ impl EntryLog for FailingLog {
     }
 }
 
-/// These methods are called by the core, the apply task and the heartbeat timer, respectively.
+/// openraft's core calls `append`, the apply task `read`, and the heartbeat timer `write_hints`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_panic_in_a_consensus_task_is_fatal() {
     for method in ["append", "read", "write_hints"] {
@@ -409,7 +409,7 @@ async fn a_non_peer_connection_reaches_the_handler_intact() {
         *cluster.member(1).handler_calls.foreign.lock() = None;
         let mut stream = TcpStream::connect((host.as_str(), port)).await.unwrap();
         stream.write_all(request).await.unwrap();
-        eventually("the handler reads all of it", || {
+        eventually("the handler reads the whole request", || {
             let received = cluster.member(1).handler_calls.foreign.lock().clone();
             received.filter(|received| received == request)
         })

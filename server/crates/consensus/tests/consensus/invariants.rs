@@ -44,8 +44,8 @@ fn install(member: &Invariants, position: LogPosition) {
     member.install_snapshot("unused".as_ref(), snapshot).unwrap();
 }
 
-/// Runs `act` on a member that has voted for member 1 in term 3. Its log has the entries 0 to 4 of term 2, of which 1 is
-/// applied. Returns why the member stopped, if it did.
+/// Runs `act` on a member that has voted for member 1 in term 3. Its log has entries 0 to 4 of term 2, and its applied
+/// index is 1. Returns the fatal error, if any.
 fn outcome(stored_commit: Option<u64>, act: fn(&Invariants)) -> Option<String> {
     let directory = tempfile::tempdir().unwrap();
     let identity = LogIdentity { cluster_id: CLUSTER, member_id: 1 };
@@ -107,7 +107,7 @@ fn term_vote_and_commit_index_never_regress() {
 }
 
 #[test]
-fn purged_applied_committed_and_the_end_of_the_log_stay_in_order() {
+fn purged_applied_commit_and_last_indexes_stay_ordered() {
     assert_stops("passes the applied", |member| member.purge(at(2, 2), done()));
     assert_stops("passes the committed", |member| apply(member, at(2, 4)));
     assert_stops("but the log ends at", |member| member.save_committed(at(2, 5)));
@@ -145,7 +145,7 @@ fn a_former_leader_restarts_between_snapshot_install_and_purge() {
 #[test]
 fn a_change_of_leader_violates_nothing() {
     let reason = outcome(Some(3), |member| {
-        // A deposed leader, then another member wins the term in which this one voted for itself.
+        // An append from a deposed leader arrives. Then member 2 wins term 3, in which this member voted for itself.
         member.check_leader(1, [at(1, 3)]);
         member.check_leader(3, [at(2, 3), at(3, 4)]);
         vote(member, 3, 2, true);

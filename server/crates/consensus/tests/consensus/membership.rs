@@ -28,7 +28,7 @@ async fn a_single_member_grows_to_three_by_promoting_learners() {
             (status.is_learner && status.leader == Some(MemberId(1))).then_some(())
         })
         .await;
-        // Learners serve linearizable reads, too, as far as consensus is concerned.
+        // The consensus layer also allows linearizable reads on learners.
         assert!(!cluster.read(member).await.is_empty());
         cluster.change(1, MembershipChange::Promote(MemberId(member))).await.unwrap();
     }
@@ -130,11 +130,11 @@ async fn a_leader_that_removes_itself_steps_down() {
     let cluster = Cluster::of(3, test_options()).await;
     let leader = cluster.leader().await;
     cluster.change(leader, MembershipChange::Remove(MemberId(leader))).await.unwrap();
-    // It remains the leader briefly.
+    // The removed member briefly remains the Raft leader.
     assert_eq!(
         cluster.change(leader, MembershipChange::AddLearner(MemberId(4))).await,
         Err(ChangeError::NotLeader { leader: None }),
-        "a removed leader changes nothing"
+        "a removed leader must reject membership changes"
     );
     let others: Vec<u64> = (1..=3).filter(|member| *member != leader).collect();
     let next = eventually("the others have a leader", || {
@@ -163,7 +163,7 @@ async fn the_last_voter_serves_no_stale_read_after_a_removal() {
     toy.is_blocked.store(true, Ordering::Relaxed);
     let writing = consensus.clone();
     let writing = tokio::spawn(async move { writing.propose("acknowledged".into()).await });
-    let acknowledged = eventually("the other voter has applied it", || {
+    let acknowledged = eventually("the other voter has applied the write", || {
         let member = cluster.member(removed);
         let applied = member.consensus.status().applied?;
         (member.toy.commands().len() == 2).then_some(applied)
@@ -190,7 +190,7 @@ async fn a_sole_voter_serves_no_read_older_than_its_learner() {
     cluster.propose("first").await;
     cluster.start(2);
     cluster.change(1, MembershipChange::AddLearner(MemberId(2))).await.unwrap();
-    // A restarted leader has not made the change itself.
+    // Restart, so that the leader knows of the learner only from its log.
     cluster.stop(1).await;
     cluster.start(1);
     cluster.propose("second").await;
@@ -198,7 +198,7 @@ async fn a_sole_voter_serves_no_read_older_than_its_learner() {
     toy.is_blocked.store(true, Ordering::Relaxed);
     let writing = consensus.clone();
     let writing = tokio::spawn(async move { writing.propose("visible".into()).await });
-    let visible = eventually("the learner has applied it", || {
+    let visible = eventually("the learner has applied the write", || {
         let learner = cluster.member(2);
         let applied = learner.consensus.status().applied;
         applied.filter(|_| applied > consensus.status().applied)

@@ -34,7 +34,7 @@ async fn a_sole_member_elects_itself_proposes_and_reads() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn reads_of_a_sole_member_see_every_acknowledged_write_and_need_no_round() {
+async fn single_member_reads_are_linearizable_without_read_index_rounds() {
     let cluster = Cluster::of(1, test_options()).await;
     let consensus = cluster.consensus(1);
     for number in 0..200 {
@@ -49,13 +49,13 @@ async fn reads_of_a_sole_member_see_every_acknowledged_write_and_need_no_round()
 async fn a_restarted_member_replays_its_log() {
     let mut cluster = Cluster::of(1, test_options()).await;
     cluster.propose_many(600).await;
-    assert!(cluster.member(1).toy.largest_chunk.load(Ordering::Relaxed) <= 256);
+    assert!(cluster.member(1).toy.largest_batch.load(Ordering::Relaxed) <= 256);
     let before = cluster.member(1).toy.commands();
     let term = cluster.consensus(1).term();
     cluster.stop(1).await;
     cluster.start(1);
     assert_eq!(cluster.read(1).await, before);
-    assert!(cluster.consensus(1).term() > term, "a restarted leader must win again");
+    assert!(cluster.consensus(1).term() > term, "a restarted leader must be re-elected");
     cluster.propose("after").await;
     assert_eq!(cluster.read(1).await.len(), before.len() + 1);
 }

@@ -22,7 +22,7 @@ use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
-use super::cluster::{CLUSTER, Directory, ECHO, HandlerCalls, eventually};
+use super::cluster::{CLUSTER, Resolver, ECHO, HandlerCalls, eventually};
 use super::network::Network;
 use super::toy::Toy;
 
@@ -209,7 +209,7 @@ async fn start(
         options,
         log,
         toy.clone(),
-        Arc::new(Directory { network: network.clone(), toy: toy.clone() }),
+        Arc::new(Resolver { network: network.clone(), toy: toy.clone() }),
         Arc::new(PipeConnector(pipes.clone(), member)),
         vec![Box::new(PipeListener(receiver))],
         Arc::new(HandlerCalls::default()),
@@ -219,7 +219,6 @@ async fn start(
     (consensus, toy)
 }
 
-/// Starts three voters.
 async fn start_three(
     directory: &std::path::Path,
     pipes: &Arc<Pipes>,
@@ -292,7 +291,7 @@ async fn assert_stable_leader(latency: Duration, heartbeat: Duration, election: 
     assert_eq!(consensus.status().term, term, "the leader changed; random_seed = {seed}");
     assert!(
         slowest.iter().all(|time| *time <= limit),
-        "a write and a read took up to {slowest:?}, not {limit:?}; random_seed = {seed}"
+        "a write and a read took up to {slowest:?}, limit {limit:?}; random_seed = {seed}"
     );
 }
 
@@ -346,12 +345,12 @@ async fn a_distant_leader_accepts_writes_after_being_idle() {
                 elapsed < limit + 2 * round_trip + IMMEDIATE,
                 "{elapsed:?}; round trip {round_trip:?}, random_seed = {seed}"
             );
-            let now = consensus.status().term.0;
+            let new_term = consensus.status().term.0;
             assert!(
-                [0, now].contains(&term),
+                [0, new_term].contains(&term),
                 "the leader changed; round trip {round_trip:?}, random_seed = {seed}"
             );
-            term = now;
+            term = new_term;
             tokio::time::sleep(Duration::from_secs(3)).await;
         }
     }
@@ -385,7 +384,7 @@ async fn outage(seed: u64, is_refusing: bool, latency: Duration) -> Duration {
     if is_refusing {
         pipes.listeners.lock().remove(&(leader as u16));
     }
-    let contact = Instant::now();
+    let stopped_at = Instant::now();
     let (dead, _) = members.remove(&leader).unwrap();
     dead.shutdown().await;
     let survivors: Vec<Consensus> = members.values().map(|(node, _)| node.clone()).collect();
@@ -395,7 +394,7 @@ async fn outage(seed: u64, is_refusing: bool, latency: Duration) -> Duration {
         (first.0 != leader && leaders.all(|other| other == Some(first))).then_some(())
     })
     .await;
-    let outage = contact.elapsed();
+    let outage = stopped_at.elapsed();
     eventually("the survivors have applied the command", || {
         members.values().all(|(_, toy)| toy.commands() == ["simulated"]).then_some(())
     })
@@ -493,7 +492,6 @@ async fn a_pause_below_the_election_timeout_causes_no_election() {
     assert_eq!(consensus.status().term, term, "the leader changed; random_seed = {seed}");
 }
 
-/// A leader that can send but not receive is replaced by a follower.
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_cannot_receive_is_replaced() {
     let seed = metastore_mutations::seed();
@@ -515,7 +513,7 @@ async fn a_leader_that_cannot_receive_is_replaced() {
     .await;
 }
 
-/// Its heartbeats keep arriving over new connections, so only check quorum lets the followers time out.
+/// The leader's heartbeats keep arriving over new connections, so followers time out only because of check quorum.
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_connects_but_gets_no_responses_is_replaced() {
     let directory = tempfile::tempdir().unwrap();
@@ -527,7 +525,7 @@ async fn a_leader_that_connects_but_gets_no_responses_is_replaced() {
     eventually("another leader", || follower.leader().filter(|next| next.0 != leader)).await;
 }
 
-/// Its early heartbeats use the control connection, and are confirmed.
+/// The leader must step down even though followers acknowledge its extra heartbeats on the control connection.
 #[tokio::test(start_paused = true)]
 async fn a_leader_without_append_connections_steps_down() {
     let directory = tempfile::tempdir().unwrap();
@@ -569,7 +567,7 @@ async fn start_with_leader(
     (members, leader)
 }
 
-/// A request of etcd's default maximum size takes longer than any peer timeout.
+/// On these links, sending a request near etcd's default size limit can outlast the peer timeouts.
 #[tokio::test(start_paused = true)]
 async fn a_large_write_on_a_slow_link_is_limited_only_by_bandwidth() {
     const BYTES: usize = 1_400_000;
@@ -652,9 +650,9 @@ async fn a_member_that_needs_a_snapshot_gets_one_while_clients_write() {
     let (lagging, toy) = &members[&lagging_id];
     *pipes.inbound_blocked.lock() = Some(lagging_id);
     let writing = write_continuously(consensus);
-    let missed = lagging.applied_index().0;
+    let applied = lagging.applied_index().0;
     eventually("the follower's next entry is purged", || {
-        consensus.log_state().purged.filter(|purged| purged.index > missed)
+        consensus.log_state().purged.filter(|purged| purged.index > applied)
     })
     .await;
     pipes.limit_bandwidth(lagging_id, 200_000);
@@ -699,7 +697,7 @@ async fn a_snapshot_needs_no_new_connection() {
     eventually("a snapshot", || (toy.installed.load(Ordering::Relaxed) > 0).then_some(())).await;
 }
 
-/// The receiver is needed for the quorum.
+/// The sender hangs mid-transfer, and the next leader needs the receiver for its quorum.
 #[tokio::test(start_paused = true)]
 async fn a_stalled_snapshot_does_not_block_the_next_one() {
     let seed = metastore_mutations::seed();
@@ -715,9 +713,9 @@ async fn a_stalled_snapshot_does_not_block_the_next_one() {
     let (lagging_id, next) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     *pipes.inbound_blocked.lock() = Some(lagging_id);
     let writing = write_continuously(consensus);
-    let missed = members[&lagging_id].0.applied_index().0;
+    let applied = members[&lagging_id].0.applied_index().0;
     eventually("the follower's next entry is purged", || {
-        consensus.log_state().purged.filter(|purged| purged.index > missed)
+        consensus.log_state().purged.filter(|purged| purged.index > applied)
     })
     .await;
     writing.abort();
@@ -818,8 +816,7 @@ async fn a_false_leader_loss_does_not_shorten_the_election_timeout() {
     assert_eq!(consensus.status().term, term, "random_seed = {seed}");
 }
 
-/// The longest delay that involves no timer. The clock is paused while a task runs, so waiting for a heartbeat (100
-/// ms) would exceed it.
+/// Upper bound for an operation that waits for no timer, such as the heartbeat interval.
 const IMMEDIATE: Duration = Duration::from_millis(5);
 
 #[tokio::test(start_paused = true)]

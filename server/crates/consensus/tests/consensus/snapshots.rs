@@ -53,7 +53,7 @@ async fn few_large_entries_do_not_fill_the_disk() {
     assert_log_shrinks(&cluster, LOG_BYTES_MAX).await;
 }
 
-/// No single process lives long enough to trigger a snapshot on its own.
+/// The writes between two restarts are too small to trigger a snapshot.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_restarts_often_does_not_fill_the_disk() {
     const LOG_BYTES_MAX: u64 = 4 << 20;
@@ -75,7 +75,7 @@ async fn assert_log_shrinks(cluster: &Cluster, bytes_max: u64) {
     eventually("the log is small again", || {
         let files = std::fs::read_dir(&log).unwrap();
         let sizes = files.map(|file| file.unwrap().metadata().map_or(0, |file| file.len()));
-        // Allow for the active segment and the spare.
+        // Allow for the active segment and the preallocated one.
         (sizes.sum::<u64>() <= bytes_max + (2 << 20)).then_some(())
     })
     .await;
@@ -93,7 +93,7 @@ async fn a_follower_behind_the_purged_log_gets_a_snapshot() {
     cluster.converge().await;
     assert!(cluster.member(follower).toy.installed.load(Ordering::Relaxed) >= 1);
     assert!(cluster.consensus(follower).counters().snapshots_received >= 1);
-    // It continues from there, also after a restart.
+    // Log replication resumes after the snapshot, and after a restart.
     cluster.propose_many(10).await;
     cluster.converge().await;
     cluster.stop(follower).await;

@@ -11,7 +11,7 @@ use super::cluster::{
 };
 
 #[tokio::test(flavor = "multi_thread")]
-async fn three_members_elect_replicate_forward_and_read_everywhere() {
+async fn direct_and_forwarded_writes_are_readable_on_all_members() {
     let cluster = Cluster::of(3, test_options()).await;
     let leader = cluster.leader().await;
     let follower = leader % 3 + 1;
@@ -47,7 +47,7 @@ async fn three_members_elect_replicate_forward_and_read_everywhere() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_read_on_a_follower_sees_the_write_before_it() {
+async fn follower_reads_are_linearizable() {
     let cluster = Cluster::of(3, test_options()).await;
     for number in 0..50 {
         cluster.propose(format!("{number}")).await;

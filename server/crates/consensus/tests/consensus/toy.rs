@@ -31,10 +31,9 @@ pub struct Toy {
     pub discards_installed: AtomicBool,
     /// Whether gaps between applied indexes are allowed.
     pub gaps_allowed: AtomicBool,
-    /// Whether applying is blocked.
     pub is_blocked: AtomicBool,
-    /// Largest chunk that was applied.
-    pub largest_chunk: AtomicU64,
+    /// The most entries passed to one `apply` call.
+    pub largest_batch: AtomicU64,
     /// Set once the member has stopped, so that a snapshot build in progress fails as if the process had exited.
     stopped: Mutex<bool>,
 }
@@ -47,7 +46,7 @@ fn failed(error: impl ToString) -> StateMachineError {
 
 impl Toy {
     pub fn open(directory: &Path) -> Self {
-        fs::create_dir_all(directory).expect("a directory for the toy");
+        fs::create_dir_all(directory).expect("create the state machine directory");
         let toy = Self {
             directory: directory.to_owned(),
             state: Mutex::default(),
@@ -57,12 +56,12 @@ impl Toy {
             discards_installed: AtomicBool::new(false),
             gaps_allowed: AtomicBool::new(false),
             is_blocked: AtomicBool::new(false),
-            largest_chunk: AtomicU64::new(0),
+            largest_batch: AtomicU64::new(0),
             stopped: Mutex::default(),
         };
         if let Ok(name) = fs::read_to_string(directory.join(CURRENT)) {
             let current = directory.join(name);
-            let state = read_state(&current).expect("the toy's own snapshot can be read");
+            let state = read_state(&current).expect("read the current snapshot");
             *toy.snapshot.lock() =
                 Some(SnapshotFiles { applied: state.applied.clone(), directory: current.into() });
             *toy.state.lock() = state;
@@ -168,7 +167,7 @@ impl StateMachine for Toy {
         while self.is_blocked.load(Ordering::Relaxed) {
             std::thread::sleep(Duration::from_millis(1));
         }
-        self.largest_chunk.fetch_max(entries.len() as u64, Ordering::Relaxed);
+        self.largest_batch.fetch_max(entries.len() as u64, Ordering::Relaxed);
         let mut memberships = memberships.into_iter();
         for entry in entries {
             let mut state = self.state.lock();
@@ -230,7 +229,7 @@ impl StateMachine for Toy {
     ) -> Result<(), StateMachineError> {
         let state = read_state(directory)?;
         assert_eq!(state.applied, applied, "the snapshot matches its metadata");
-        // Move it, because the transport deletes the incoming directory.
+        // Move the snapshot, because the transport deletes the incoming directory.
         let retained = self.fresh_directory()?;
         fs::remove_dir(&retained).map_err(failed)?;
         fs::rename(directory, &retained).map_err(failed)?;

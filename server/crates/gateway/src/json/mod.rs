@@ -1,8 +1,6 @@
-//! The JSON gateway: etcd's API as HTTP and JSON under `/v3/`, byte for byte as etcd's grpc-gateway
-//! responds.
+//! The JSON gateway: etcd's API as HTTP and JSON under `/v3/`. Responses match etcd's grpc-gateway byte for byte.
 //!
-//! A request becomes a call of our own gRPC services inside this process, with the credentials that
-//! its headers carry. Nothing here interprets a call.
+//! Each request is translated into an in-process gRPC call, with the credentials from its headers.
 //!
 //! * `routes`: the mapping from paths to RPCs.
 //! * `transcode`: JSON to protobuf and back.
@@ -43,9 +41,9 @@ pub const BETA_PREFIX: &str = "/v3beta/";
 const METADATA_PREFIX: &str = "grpc-metadata-";
 const TIMEOUT_HEADER: &str = "grpc-timeout";
 const CALL_CONTENT_TYPE: HeaderName = HeaderName::from_static("grpc-metadata-content-type");
-/// A shorter timeout expires before etcd's gateway has called its own server.
+/// Shorter timeouts fail immediately, because in etcd they expire before the gateway reaches the gRPC server.
 const TIMEOUT_MIN: Duration = Duration::from_micros(50);
-/// How much larger than its message a JSON body may be. Base64 alone adds a third.
+/// The size limit of a JSON body, as a multiple of the protobuf message limit. Base64 alone adds a third.
 const JSON_OVERHEAD_FACTOR: usize = 2;
 /// Allowance for the field names and punctuation of a small message.
 const JSON_OVERHEAD_BYTES: usize = 64 * 1024;
@@ -82,7 +80,7 @@ impl<S: LocalService> Gateway<S> {
         let result: BoxFuture<'_, _> = Box::pin(self.handle(request));
         match result.await {
             Ok(response) => response,
-            Err(status) => failure(&status),
+            Err(status) => error_response(&status),
         }
     }
 
@@ -299,8 +297,7 @@ fn timeout(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
     }
 }
 
-/// The metadata that a request's headers carry: `Authorization`, and `Grpc-Metadata-…` without its
-/// prefix.
+/// Extracts gRPC metadata from the `Authorization` and `Grpc-Metadata-*` headers, stripping the prefix.
 fn metadata(headers: &HeaderMap) -> HeaderMap {
     let mut metadata = HeaderMap::new();
     for (name, value) in headers {
@@ -373,7 +370,7 @@ fn status_json(status: &Status) -> String {
     json
 }
 
-fn failure(status: &Status) -> Response<ResponseBody> {
+fn error_response(status: &Status) -> Response<ResponseBody> {
     let mut response = json_response(http_status(status.code()), status_json(status));
     if status.code() == Code::Unauthenticated
         && let Ok(value) = HeaderValue::from_str(status.message())
@@ -394,9 +391,9 @@ fn result_line(route: &Route, message: Bytes) -> Result<Bytes, Status> {
     Ok(format!("{{\"result\":{}}}\n", transcode::escape_for_html(&json)).into())
 }
 
-/// Splits a line into the chunks that etcd sends: the end of a long line is a chunk of its own.
+/// Splits a line into the chunks that etcd sends: a long line's trailing newline is a separate chunk.
 ///
-/// nginx holds back the end of a chunk that does not fit into one of its buffers, until something follows.
+/// This makes nginx flush: it buffers the tail of a large chunk until more data arrives.
 fn chunks(mut line: Bytes) -> impl Iterator<Item = Bytes> {
     let end = (line.len() > ONE_CHUNK_BYTES_MAX).then(|| line.split_off(line.len() - 1));
     std::iter::once(line).chain(end)
@@ -404,7 +401,7 @@ fn chunks(mut line: Bytes) -> impl Iterator<Item = Bytes> {
 
 /// Streams the responses of a call as one line each, followed by a line for an error.
 ///
-/// The HTTP status is that of the first line, so this waits for it.
+/// Waits for the first response, because that determines the HTTP status.
 async fn stream_lines(
     route: &'static Route,
     responses: Responses,

@@ -1,4 +1,4 @@
-//! Websocket transport, as in etcd: each client message is a line of the request body, and each response line a message.
+//! Websocket transport, as in etcd: each websocket message carries one line of the request or response body.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -31,7 +31,7 @@ const TOKEN_COOKIE: &str = "token";
 #[derive(Clone, Copy, Debug)]
 pub struct OpenEnded;
 
-fn has_token(headers: &HeaderMap, name: header::HeaderName, expected: &str) -> bool {
+fn header_has(headers: &HeaderMap, name: header::HeaderName, expected: &str) -> bool {
     headers
         .get_all(name)
         .iter()
@@ -42,8 +42,8 @@ fn has_token(headers: &HeaderMap, name: header::HeaderName, expected: &str) -> b
 
 /// Whether the client requests a websocket upgrade.
 pub fn is_upgrade(headers: &HeaderMap) -> bool {
-    has_token(headers, header::CONNECTION, "upgrade")
-        && has_token(headers, header::UPGRADE, "websocket")
+    header_has(headers, header::CONNECTION, "upgrade")
+        && header_has(headers, header::UPGRADE, "websocket")
 }
 
 fn rejected(status: StatusCode, text: &'static str) -> Response<ResponseBody> {
@@ -64,7 +64,7 @@ pub fn upgrade<S: LocalService>(
     if request.method() != Method::GET {
         return rejected(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
     }
-    if !has_token(request.headers(), header::SEC_WEBSOCKET_VERSION, "13") {
+    if !header_has(request.headers(), header::SEC_WEBSOCKET_VERSION, "13") {
         return rejected(StatusCode::BAD_REQUEST, "Bad Request\n");
     }
     let key = request
@@ -76,7 +76,7 @@ pub fn upgrade<S: LocalService>(
     };
     let accept = Sha1::new().chain_update(key.as_bytes()).chain_update(WEBSOCKET_GUID).finalize();
     let accept = STANDARD.encode(accept);
-    let protocol = request
+    let uses_bearer_protocol = request
         .headers()
         .get(header::SEC_WEBSOCKET_PROTOCOL)
         .is_some_and(|protocol| protocol.as_bytes().starts_with(b"Bearer"));
@@ -96,7 +96,7 @@ pub fn upgrade<S: LocalService>(
     if let Ok(accept) = accept.parse() {
         headers.insert(header::SEC_WEBSOCKET_ACCEPT, accept);
     }
-    if protocol {
+    if uses_bearer_protocol {
         headers.insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static("Bearer"));
     }
     response

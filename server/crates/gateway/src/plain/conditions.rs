@@ -1,6 +1,6 @@
 //! `If-Match` and `If-None-Match`: entity tags are revisions.
 //!
-//! The tag of a key is the revision of its last change in quotes; a key that does not exist has `"0"`,
+//! A key's ETag is its quoted mod revision. A missing key has the ETag `"0"`,
 //! so that a client can express "only if it does not exist" in either header.
 
 use bytes::Bytes;
@@ -35,7 +35,7 @@ impl Tags {
             for tag in text.split(',') {
                 let tag = tag.trim();
                 let weak_tag = tag.strip_prefix("W/");
-                let quoted = weak_tag
+                let unquoted = weak_tag
                     .unwrap_or(tag)
                     .strip_prefix('"')
                     .and_then(|tag| tag.strip_suffix('"'))
@@ -48,7 +48,7 @@ impl Tags {
                 if weak_tag.is_some() && !allows_weak {
                     continue;
                 }
-                revisions.extend(quoted.parse::<i64>().ok().filter(|number| *number >= 0));
+                revisions.extend(unquoted.parse::<i64>().ok().filter(|number| *number >= 0));
             }
         }
         Ok(is_present.then_some(Self::Revisions(revisions)))
@@ -62,7 +62,7 @@ impl Tags {
     }
 }
 
-/// The conditions of one request.
+/// The HTTP preconditions of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Conditions {
     if_match: Option<Tags>,
@@ -102,8 +102,7 @@ impl Conditions {
         matches!(&self.if_match, Some(Tags::Revisions(revisions)) if revisions.len() != 1)
     }
 
-    /// Returns the comparisons that enforce the conditions. `read_revision` comes from the preceding read, if one was
-    /// needed.
+    /// Returns the comparisons that enforce the conditions. Pass the key's mod revision if [`Self::needs_read`].
     pub fn compares(&self, key: &Bytes, read_revision: Option<i64>) -> Vec<Compare> {
         let mut compares = Vec::new();
         match (&self.if_match, read_revision) {

@@ -17,14 +17,13 @@ use prost::Message;
 use serde_json::{Value, json};
 use tonic::Status;
 
-use super::list::item;
+use super::list::kv_to_json;
 use super::problem::Problem;
 use super::query::Query;
 use super::{HandlerResult, RequestContext, decode_pair, set_revision};
 
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
-/// A comment line. It follows each event, because nginx holds back the end of a chunk that does not
-/// fit into one of its buffers until something follows.
+/// An SSE comment. Sent after each event, because nginx buffers the tail of a large chunk until more data arrives.
 const COMMENT: &[u8] = b": \n\n";
 /// An idle stream sends a comment at this interval, so that proxies keep it open and a dead client is detected.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(15);
@@ -77,7 +76,7 @@ impl<S: LocalService> RequestContext<S> {
     /// The last revision that the client has seen.
     fn last_revision(&self, query: &Query) -> Result<Option<i64>, Problem> {
         match self.parts.headers.get(LAST_EVENT_ID) {
-            // A browser that has seen no event sends an empty one.
+            // A browser that has seen no event sends an empty header.
             Some(id) if !id.is_empty() => id
                 .to_str()
                 .ok()
@@ -105,7 +104,7 @@ impl<S: LocalService> RequestContext<S> {
             Problem::new(StatusCode::SERVICE_UNAVAILABLE, "the member is stopping")
         })?;
         let current = created.header.map_or(0, |header| header.revision);
-        // Later changes follow this event; a client that reconnects continues from here.
+        // This event's ID lets a client resume even if it disconnects before the first change.
         let ready =
             event("ready", Some(last_revision.unwrap_or(current)), &json!({ "revision": current }));
         let chunks = async_stream::stream! {
@@ -114,7 +113,7 @@ impl<S: LocalService> RequestContext<S> {
                 yield Bytes::from_static(COMMENT);
                 match tokio::time::timeout(HEARTBEAT_INTERVAL, watch.next_response()).await {
                     Err(_) => {}
-                    Ok(Ok(Some(response))) => match changes(&response) {
+                    Ok(Ok(Some(response))) => match encode_events(&response) {
                         Ok(changes) => yield changes,
                         Err(_) => return,
                     },
@@ -160,9 +159,8 @@ impl<S: LocalService> RequestContext<S> {
     }
 }
 
-/// The events of one response. Only the last of a revision carries its id: a client that lost the
-/// connection in between gets the whole revision again.
-fn changes(response: &WatchResponse) -> Result<Bytes, Problem> {
+/// Only the last event of a revision has an ID, so a client that disconnects mid-revision gets all its events again.
+fn encode_events(response: &WatchResponse) -> Result<Bytes, Problem> {
     let mut pairs = Vec::with_capacity(response.events.len());
     for event in &response.events {
         let pair = event.kv.as_ref().map(decode_pair).transpose()?;
@@ -179,7 +177,7 @@ fn changes(response: &WatchResponse) -> Result<Bytes, Problem> {
             });
             event("delete", id, &deleted)
         } else {
-            event("put", id, &item(pair, true))
+            event("put", id, &kv_to_json(pair, true))
         };
         text.extend_from_slice(&chunk);
     }

@@ -1,4 +1,4 @@
-//! One key: GET, HEAD, PUT, DELETE.
+//! Handlers for GET, HEAD, PUT and DELETE on a single key.
 
 use std::time::Duration;
 
@@ -32,13 +32,13 @@ struct KeyState {
 }
 
 impl KeyState {
-    /// The revision of the last change; 0 for a key that does not exist.
+    /// The mod revision, or 0 for a key that does not exist.
     fn revision(&self) -> i64 {
         self.pair.as_ref().map_or(0, |pair| pair.mod_revision)
     }
 }
 
-struct WriteLease {
+struct PutLease {
     lease: i64,
     /// The TTL, if the lease was granted just for this write.
     granted_ttl_seconds: Option<i64>,
@@ -67,7 +67,7 @@ impl<S: LocalService> RequestContext<S> {
             serializable: query.flag("serializable")?,
             ..Default::default()
         };
-        let wait = self.wait(&query)?;
+        let wait = self.wait_seconds(&query)?;
         let mut state = self.read(&request).await?;
         if let Some(seconds) = wait
             && conditions.is_not_modified(state.revision())
@@ -82,7 +82,7 @@ impl<S: LocalService> RequestContext<S> {
             empty(StatusCode::NOT_MODIFIED)
         } else {
             match &state.pair {
-                Some(pair) => value(pair),
+                Some(pair) => value_response(pair),
                 None => {
                     return Err(Problem::new(StatusCode::NOT_FOUND, "the key does not exist")
                         .with_header(header::ETAG, entity_tag(0))
@@ -115,8 +115,8 @@ impl<S: LocalService> RequestContext<S> {
         })
     }
 
-    /// Seconds that a long poll may take: the parameter, or `Prefer: wait=` (RFC 7240).
-    fn wait(&self, query: &Query) -> Result<Option<i64>, Problem> {
+    /// Returns the long-poll timeout, from the `wait` query parameter or `Prefer: wait=` (RFC 7240).
+    fn wait_seconds(&self, query: &Query) -> Result<Option<i64>, Problem> {
         if let Some(seconds) = query.integer("wait", 0)? {
             return Ok(Some(seconds.min(WAIT_SECONDS_MAX)).filter(|seconds| *seconds > 0));
         }
@@ -158,9 +158,9 @@ impl<S: LocalService> RequestContext<S> {
         let query = Query::parse(&self.parts.uri, &["ttl", "lease"])?;
         let conditions = Conditions::parse(&self.parts.headers)?;
         let value = self.read_body(body).await?;
-        let write_lease = self.write_lease(&query).await?;
+        let put_lease = self.resolve_lease(&query).await?;
         let put =
-            PutRequest { key: key.clone(), value, lease: write_lease.lease, ..Default::default() };
+            PutRequest { key: key.clone(), value, lease: put_lease.lease, ..Default::default() };
         let written = if conditions.is_empty() {
             self.put_unconditionally(&put).await
         } else {
@@ -171,7 +171,7 @@ impl<S: LocalService> RequestContext<S> {
             Err(problem) => {
                 // If the put may have been applied, revoking its lease would delete the key.
                 if problem.is_rejection() {
-                    self.revoke_unused_lease(&write_lease).await;
+                    self.revoke_unused_lease(&put_lease).await;
                 }
                 return Err(problem);
             }
@@ -189,12 +189,12 @@ impl<S: LocalService> RequestContext<S> {
         let headers = response.headers_mut();
         headers.insert(header::ETAG, entity_tag(revision));
         set_revision(headers, revision);
-        set_lease_headers(headers, write_lease.lease, write_lease.granted_ttl_seconds);
+        set_lease_headers(headers, put_lease.lease, put_lease.granted_ttl_seconds);
         Ok(response)
     }
 
     /// Returns the lease named by `lease`, or grants a new one if `ttl` is set.
-    async fn write_lease(&self, query: &Query) -> Result<WriteLease, Problem> {
+    async fn resolve_lease(&self, query: &Query) -> Result<PutLease, Problem> {
         let ttl = query.integer("ttl", 1)?;
         let lease = query.integer("lease", 1)?;
         if ttl.is_some() && lease.is_some() {
@@ -203,18 +203,17 @@ impl<S: LocalService> RequestContext<S> {
             ));
         }
         let Some(ttl) = ttl else {
-            return Ok(WriteLease { lease: lease.unwrap_or(0), granted_ttl_seconds: None });
+            return Ok(PutLease { lease: lease.unwrap_or(0), granted_ttl_seconds: None });
         };
         let request = LeaseGrantRequest { ttl, id: 0 };
         let granted: LeaseGrantResponse =
             self.caller.unary(rpc::LEASE_GRANT.path(), &request).await?;
-        Ok(WriteLease { lease: granted.id, granted_ttl_seconds: Some(granted.ttl) })
+        Ok(PutLease { lease: granted.id, granted_ttl_seconds: Some(granted.ttl) })
     }
 
-    /// Revokes a lease that was granted for a rejected write.
-    async fn revoke_unused_lease(&self, write_lease: &WriteLease) {
-        if write_lease.granted_ttl_seconds.is_some() {
-            let request = LeaseRevokeRequest { id: write_lease.lease };
+    async fn revoke_unused_lease(&self, put_lease: &PutLease) {
+        if put_lease.granted_ttl_seconds.is_some() {
+            let request = LeaseRevokeRequest { id: put_lease.lease };
             // If this fails too, the lease expires.
             let _: Result<LeaseRevokeResponse, _> =
                 self.caller.unary(rpc::LEASE_REVOKE.path(), &request).await;
@@ -226,7 +225,7 @@ impl<S: LocalService> RequestContext<S> {
         let with_prev_kv = PutRequest { prev_kv: true, ..put.clone() };
         let written: Result<PutResponse, _> =
             self.caller.unary(rpc::PUT.path(), &with_prev_kv).await;
-        let (new, written) = match written {
+        let (created, written) = match written {
             Ok(written) => (written.prev_kv.is_none(), written),
             // A client that may write but not read must not be able to see whether the key existed.
             Err(status) if status.code() == Code::PermissionDenied => {
@@ -235,7 +234,7 @@ impl<S: LocalService> RequestContext<S> {
             Err(status) => return Err(status.into()),
         };
         let revision = written.header.map_or(0, |header| header.revision);
-        Ok((new, revision))
+        Ok((created, revision))
     }
 
     async fn put_if(
@@ -337,7 +336,7 @@ fn set_lease_headers(headers: &mut HeaderMap, lease: i64, granted_ttl_seconds: O
     }
 }
 
-fn value(pair: &KeyValue) -> Response<ResponseBody> {
+fn value_response(pair: &KeyValue) -> Response<ResponseBody> {
     let mut response = Response::new(ResponseBody::plain(pair.value.clone()));
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));

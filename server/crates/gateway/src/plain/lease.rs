@@ -1,4 +1,4 @@
-//! Leases: POST grants, GET reads, POST `keepalive` renews, DELETE revokes.
+//! Handlers that grant, read, renew and revoke leases.
 
 use http::{Method, StatusCode, header};
 use metastore_grpc::in_process::{LocalService, one_message};
@@ -48,7 +48,7 @@ impl<S: LocalService> RequestContext<S> {
                 Query::parse(&self.parts.uri, &[])?;
                 self.keep_alive(id).await
             }
-            Some(_) => Err(Problem::new(StatusCode::NOT_FOUND, "a lease has only /keepalive")),
+            Some(_) => Err(Problem::new(StatusCode::NOT_FOUND, "unknown lease subresource")),
         }
     }
 

@@ -45,7 +45,7 @@ impl<S: LocalService> RequestContext<S> {
         let (mut key, range_end) = prefix_range(prefix);
         if let Some(after) = query.bytes("after") {
             if !after.starts_with(prefix) {
-                return Err(Problem::bad_request("after must begin with prefix"));
+                return Err(Problem::bad_request("`after` must begin with `prefix`"));
             }
             key = Bytes::from([after, b"\0"].concat());
         }
@@ -68,11 +68,11 @@ impl<S: LocalService> RequestContext<S> {
         let mut page = Map::new();
         page.insert("revision".into(), revision.into());
         page.insert("remaining".into(), (response.count - returned).into());
-        page.insert("items".into(), pairs.iter().map(|pair| item(pair, values)).collect());
+        page.insert("items".into(), pairs.iter().map(|pair| kv_to_json(pair, values)).collect());
         let next = pairs
             .last()
             .filter(|_| response.more)
-            .map(|last| next_page(prefix, &last.key, revision, limit, values));
+            .map(|last| next_page_url(prefix, &last.key, revision, limit, values));
         if let Some(next) = &next {
             page.insert("next".into(), next.clone().into());
         }
@@ -119,7 +119,7 @@ fn prefix_range(prefix: &[u8]) -> (Bytes, Bytes) {
     (Bytes::copy_from_slice(prefix), prefix_end(prefix))
 }
 
-fn next_page(prefix: &[u8], last: &[u8], revision: i64, limit: i64, values: bool) -> String {
+fn next_page_url(prefix: &[u8], last: &[u8], revision: i64, limit: i64, values: bool) -> String {
     let mut next = format!(
         "{}?prefix={}&after={}&revision={revision}&limit={limit}",
         super::KEYS_PATH,
@@ -132,8 +132,8 @@ fn next_page(prefix: &[u8], last: &[u8], revision: i64, limit: i64, values: bool
     next
 }
 
-/// Formats a key as JSON. Its name is percent-encoded, so appending it to `/kv/` gives its URL.
-pub(super) fn item(pair: &KeyValue, value: bool) -> Value {
+/// The key is percent-encoded, so appending it to `/kv/` gives its URL.
+pub(super) fn kv_to_json(pair: &KeyValue, include_value: bool) -> Value {
     let mut item = json!({
         "key": key_text::encode(&pair.key),
         "create_revision": pair.create_revision,
@@ -144,7 +144,7 @@ pub(super) fn item(pair: &KeyValue, value: bool) -> Value {
         // Lease IDs exceed the precision of JavaScript's numbers.
         item["lease"] = pair.lease.to_string().into();
     }
-    if value {
+    if include_value {
         item["value"] = STANDARD.encode(&pair.value).into();
     }
     item

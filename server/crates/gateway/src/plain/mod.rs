@@ -2,8 +2,7 @@
 //!
 //! It is for clients that only speak HTTP: `curl`, shell scripts, browsers.
 //! Everything goes through our own gRPC services on behalf of the caller, so permissions, limits and
-//! semantics are those of the key-value API. `docs/reference/http-api.md` and
-//! `docs/reference/openapi.json`, which this serves, describe it.
+//! semantics are those of the key-value API. See `docs/reference/http-api.md` and `docs/reference/openapi.json`.
 //!
 //! * `key`: single keys, with conditional requests and long polling.
 //! * `list`: paginated key listing.
@@ -98,13 +97,13 @@ impl<S: LocalService> PlainApi<S> {
             ),
             parts,
         };
-        let head = context.parts.method == Method::HEAD;
+        let is_head = context.parts.method == Method::HEAD;
         let mut response = match context.handle(body).await {
             Ok(response) => response,
             Err(problem) => problem.into_response(),
         };
         allow_headers(response.headers_mut());
-        if head {
+        if is_head {
             *response.body_mut() = ResponseBody::default();
         }
         response

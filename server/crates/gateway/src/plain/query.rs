@@ -38,7 +38,7 @@ impl Query {
         Ok(Self(parameters))
     }
 
-    /// A parameter's bytes.
+    /// Returns a parameter's percent-decoded value.
     pub fn bytes(&self, name: &str) -> Option<&[u8]> {
         let (_, value) = self.0.iter().find(|(other, _)| other == name)?;
         Some(value)

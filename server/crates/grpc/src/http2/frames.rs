@@ -2,7 +2,6 @@
 
 use std::cell::RefCell;
 
-/// The size of a frame header.
 pub(super) const HEADER_BYTES: usize = 9;
 /// The largest payload that hyper accepts. [`FrameQueue`] never waits for a larger one.
 const PAYLOAD_BYTES_MAX: usize = 16 * 1024;
@@ -34,7 +33,7 @@ pub(super) struct FrameHeader {
     pub(super) payload_bytes: usize,
     pub(super) kind: u8,
     pub(super) flags: u8,
-    /// The stream that the frame belongs to. 0: the whole connection.
+    /// The stream id, or 0 for a connection-level frame.
     pub(super) stream: u32,
 }
 
@@ -63,13 +62,13 @@ pub(super) struct FrameQueue {
     consumed: usize,
     /// Bytes at the front that have been inspected.
     inspected: usize,
-    /// Bytes of the last frame's payload that follow the inspected bytes.
+    /// Payload bytes to skip before the next frame header.
     payload_left: usize,
 }
 
 impl FrameQueue {
     /// A queue whose first frame starts after `bytes` other bytes.
-    pub(super) fn after(bytes: usize) -> Self {
+    pub(super) fn with_preface(bytes: usize) -> Self {
         Self { payload_left: bytes, ..Self::default() }
     }
 
@@ -168,7 +167,7 @@ mod tests {
         ]
         .concat();
         for chunk_bytes in 1..=bytes.len() {
-            let mut queue = FrameQueue::after(b"preface".len());
+            let mut queue = FrameQueue::with_preface(b"preface".len());
             let mut headers = Vec::new();
             let mut passed = Vec::new();
             for part in bytes.chunks(chunk_bytes) {
@@ -179,7 +178,7 @@ mod tests {
                     }
                     headers.push((header.kind, header.flags, header.stream, header.payload_bytes));
                 });
-                // One at a time, as a slow reader takes them.
+                // Simulate a slow reader that consumes one byte at a time.
                 while let Some(byte) = queue.ready().first() {
                     passed.push(*byte);
                     queue.remove(1);

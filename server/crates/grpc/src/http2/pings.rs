@@ -69,7 +69,7 @@ mod tests {
 
     const INTERVAL: Duration = Duration::from_secs(5);
 
-    /// After how many pings at this interval the connection is closed, if within ten.
+    /// Sends up to ten pings at `interval`, and returns how many it took to exceed the limit.
     fn pings_until_closed(enforcer: &mut PingEnforcer, interval: Duration) -> Option<u32> {
         let start = Instant::now();
         (1..=10).find(|number| {

@@ -19,7 +19,7 @@ use super::frames::{self, FrameQueue};
 use super::pings::PingEnforcer;
 use crate::protocol::PREFACE;
 
-/// The read budget of one poll: a few hundred small requests. Without it, a client that never stops sending would starve
+/// The read budget of one poll: a few hundred small requests. Without it, a client that keeps sending would starve
 /// the other connections on its thread.
 const READ_BUDGET_BYTES: usize = 128 * 1024;
 /// Backpressure threshold: with this much unsent, writes wait for the socket. It may be exceeded by up to one frame.
@@ -35,11 +35,11 @@ struct Shared<T> {
     socket: T,
     incoming: FrameQueue,
     outgoing: FrameQueue,
-    /// Bytes that may still be read in this poll. 0: the socket is empty, or the budget is spent.
+    /// Bytes that may still be read in this poll. Reset to 0 when the socket would block.
     read_budget: usize,
     /// The highest stream id that the client has opened.
     last_stream: u32,
-    /// `None`: pings are not counted.
+    /// `None` if keepalive enforcement is disabled.
     pings: Option<PingEnforcer>,
     has_sent_goaway: bool,
 }
@@ -54,7 +54,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> FrameStream<T> {
     pub(crate) fn new(socket: T, pings: Option<PingEnforcer>) -> Self {
         Self(Arc::new(Mutex::new(Shared {
             socket,
-            incoming: FrameQueue::after(PREFACE.len()),
+            incoming: FrameQueue::with_preface(PREFACE.len()),
             outgoing: FrameQueue::default(),
             read_budget: 0,
             last_stream: 0,
@@ -66,7 +66,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> FrameStream<T> {
     /// Drives the hyper connection that was built on a clone of this stream.
     ///
     /// # Errors
-    /// Why the connection ended, for the log.
+    /// An I/O or protocol error, or `too_many_pings`. The connection is closed, so only log the error.
     pub(crate) async fn serve(
         self,
         connection: impl Future<Output = hyper::Result<()>>,
@@ -174,7 +174,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Shared<T> {
         if !self.pings.as_ref().is_some_and(PingEnforcer::is_exceeded) {
             return false;
         }
-        // The client is not reading, and a frame is partly written. The socket will wake the connection.
+        // GOAWAY cannot interrupt a partly queued frame. Retry when the socket becomes writable.
         if !self.outgoing.is_between_frames() {
             return false;
         }
@@ -225,7 +225,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> AsyncWrite for FrameStream<T> {
         Poll::Ready(Ok(bytes.len()))
     }
 
-    /// Does nothing: the end of the poll sends everything.
+    /// A no-op: `poll_and_flush` flushes once per poll.
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }
@@ -359,7 +359,7 @@ mod tests {
         assert!(poll!(serving.as_mut()).is_pending());
         let in_one_poll = read.load(Ordering::Relaxed);
         assert!((READ_BUDGET_BYTES..2 * READ_BUDGET_BYTES).contains(&in_one_poll));
-        // It has woken itself, although the client sends no more.
+        // The connection must resume reading even though the client sends nothing more.
         let all = async {
             while read.load(Ordering::Relaxed) < PREFACE.len() + sent.len() {
                 tokio::task::yield_now().await;

@@ -1,4 +1,4 @@
-//! Authentication on this member: the published users and roles, tokens, and client identities.
+//! Authentication on this member: users, roles, tokens, and client identities.
 //!
 //! The rules are in `metastore-auth`. This module adds what is not deterministic: clocks, salts and random tokens.
 
@@ -30,7 +30,7 @@ pub struct AuthManager {
     state: ArcSwap<AuthState>,
     tokens: TokenProvider,
     bcrypt_cost: BcryptCost,
-    /// Limits concurrent password hashing to one per core, so that logins cannot starve reads of blocking threads.
+    /// Allows one password hash per core at a time, so that logins cannot exhaust the blocking pool that reads need.
     hashing: Arc<Semaphore>,
     /// The last log index at startup. Entries up to it may be replays and issue no tokens, because a restart
     /// invalidates all tokens.
@@ -70,7 +70,7 @@ impl AuthManager {
         self.enabled.load(Ordering::Relaxed)
     }
 
-    /// The published users and roles.
+    /// The users and roles as of the last applied batch.
     pub fn state(&self) -> Arc<AuthState> {
         self.state.load_full()
     }

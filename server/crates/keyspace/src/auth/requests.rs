@@ -17,8 +17,7 @@ use rand::Rng;
 use super::{AuthApplied, AuthManager, Credentials, Identification, simple_token};
 use crate::{CommandOutput, Keyspace};
 
-/// The length of a simple token's random prefix.
-const TOKEN_LETTERS: usize = 16;
+const TOKEN_PREFIX_LENGTH: usize = 16;
 const LETTERS: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
 
 /// etcd errors that have no gRPC code of their own.
@@ -26,9 +25,9 @@ const NO_PASSWORD_USER: &str =
     "auth: authentication failed, password was given for no password user";
 const VERIFY_ONLY: &str = "auth: token signing attempted with verify-only key";
 
-fn random_letters() -> String {
+fn random_token_prefix() -> String {
     let mut random = rand::rng();
-    (0..TOKEN_LETTERS).map(|_| LETTERS[random.random_range(0..LETTERS.len())] as char).collect()
+    (0..TOKEN_PREFIX_LENGTH).map(|_| LETTERS[random.random_range(0..LETTERS.len())] as char).collect()
 }
 
 impl AuthManager {
@@ -136,8 +135,7 @@ impl Keyspace {
         }
     }
 
-    /// Identifies a client and runs `check` against the published state. Costs one atomic load while authentication is
-    /// disabled.
+    /// Identifies a client and runs `check` against the current auth state. A no-op if authentication is disabled.
     ///
     /// # Errors
     /// `invalid auth token`, or the error that `check` returns.
@@ -213,7 +211,7 @@ impl Keyspace {
         loop {
             let checked_revision = self.auth().check_password(name, password).await?;
             let prefix = match &self.auth().tokens {
-                TokenProvider::Simple(_) => random_letters(),
+                TokenProvider::Simple(_) => random_token_prefix(),
                 TokenProvider::Jwt(_) | TokenProvider::None => String::new(),
             };
             let command =

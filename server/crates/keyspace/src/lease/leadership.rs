@@ -1,5 +1,4 @@
-//! The leader's lease duties. Independent of [`Keyspace`](crate::Keyspace), so that the cluster simulation can share
-//! them.
+//! Lease renewal and expiry on the leader. Shared by [`Keyspace`](crate::Keyspace) and the cluster simulation.
 
 use std::time::Duration;
 
@@ -44,7 +43,7 @@ pub async fn begin_leadership(
     false
 }
 
-/// Renews a lease, provided that this member is certain to be the leader.
+/// Renews a lease, provided that this member is the leader and in contact with a quorum.
 ///
 /// # Errors
 /// [`LeaseError::NotPrimary`] (retry on the leader), [`LeaseError::NotFound`] or [`LeaseError::Expired`].
@@ -56,7 +55,7 @@ pub fn renew(
     leases.renew(leader_term(consensus)?, id)
 }
 
-/// Returns a lease's remaining TTL, provided that this member is certain to be the leader.
+/// Returns a lease's remaining TTL, provided that this member is the leader and in contact with a quorum.
 ///
 /// # Errors
 /// [`LeaseError::NotPrimary`] (retry on the leader) or [`LeaseError::NotFound`].
@@ -74,7 +73,7 @@ pub fn remaining(
 /// stops promising TTLs that it cannot honor.
 fn leader_term(consensus: &Consensus) -> Result<Term, LeaseError> {
     if consensus.is_leader() {
-        // Read the term after the role. If it has advanced in between, it matches no deadline.
+        // Read the term after the role. If it advanced in between, the lease manager returns `NotPrimary`.
         Ok(consensus.term())
     } else {
         Err(LeaseError::NotPrimary)

@@ -82,7 +82,7 @@ impl Member {
     /// Promotes a learner to voter and returns the member list.
     ///
     /// # Errors
-    /// `MemberNotFound`, `MemberNotLearner`, or `LearnerNotReady`, which can be retried once it has caught up.
+    /// `MemberNotFound`, `MemberNotLearner`, or `LearnerNotReady`, which can be retried once the learner catches up.
     pub async fn promote_member(&self, id: MemberId) -> Result<Vec<MemberRecord>, RequestError> {
         self.change_members(Change::Promote(id.0)).await
     }
@@ -129,8 +129,8 @@ impl Member {
         if !self.replication.is_leader() {
             return Err(EtcdError::NotLeader.into());
         }
-        let directory = self.directory.current();
-        if directory.members.get(&target).is_none_or(|member| member.is_learner) {
+        let member_list = self.member_list.current();
+        if member_list.members.get(&target).is_none_or(|member| member.is_learner) {
             return Err(EtcdError::BadLeaderTransferee.into());
         }
         if target == self.replication.member_id {
@@ -158,7 +158,7 @@ impl Member {
     /// timeout. Without a quorum, other changes wait until the client's deadline.
     ///
     /// # Errors
-    /// `MemberNotEnoughStarted` or `Unhealthy` if the change could cost the quorum, or a validation error such as
+    /// `MemberNotEnoughStarted` or `Unhealthy` if the change could cause quorum loss, or a validation error such as
     /// `MemberNotFound`. After a timeout or `Stopped`, the outcome is unknown: check the member list.
     pub async fn change_members(&self, change: Change) -> Result<Vec<MemberRecord>, RequestError> {
         // In etcd, each member checks its own connections and fails fast. Here the leader checks, so without a leader
@@ -174,7 +174,7 @@ impl Member {
             Change::Promote(_) => self.replication.request_timeout(),
             _ => Duration::MAX,
         };
-        let before = self.replication.consensus.applied_term();
+        let applied_before = self.replication.consensus.applied_term();
         let mut result = self.pending_requests().register();
         let command = MembershipCommand {
             origin_member: self.replication.member_id.0,
@@ -197,11 +197,12 @@ impl Member {
             (Some(Ok(members)), _) => Ok(members),
             (Some(Err(error)), _) => Err(error.into()),
             // The change arrived in a snapshot.
-            (None, Ok(())) => Ok(self.directory.list()),
+            (None, Ok(())) => Ok(self.member_list.list()),
             (None, Err(error)) => {
-                let now = self.replication.consensus.applied_term();
-                if now.has_snapshot_since(before) && self.directory.current().reflects(&change) {
-                    Ok(self.directory.list())
+                let applied = self.replication.consensus.applied_term();
+                let has_snapshot = applied.has_snapshot_since(applied_before);
+                if has_snapshot && self.member_list.current().reflects(&change) {
+                    Ok(self.member_list.list())
                 } else {
                     Err(error)
                 }
@@ -214,13 +215,13 @@ impl Member {
         command: &MembershipCommand,
     ) -> Result<(), LeaderCallError> {
         let Some(change) = &command.change else {
-            return Err(RequestError::Unknown("an empty member change".to_owned()).into());
+            return Err(RequestError::Unknown("empty membership change".to_owned()).into());
         };
         if !self.replication.is_leader() {
             return Err(LeaderCallError::NotLeader);
         }
         let consensus_change = match self.check_change(change) {
-            // This depends on connectivity, and a read index would not reach a quorum anyway.
+            // Too few peers are connected. Catching up, as below, would not change that.
             Err(LeaderCallError::Failed(RequestError::Etcd(EtcdError::Unhealthy))) => {
                 return Err(EtcdError::Unhealthy.into());
             }
@@ -238,7 +239,7 @@ impl Member {
             .await
         {
             Ok(_) => {
-                record_change(change);
+                record_event(change);
                 Ok(())
             }
             // Retry: another leader may succeed, or this one once the previous change is done.
@@ -278,8 +279,8 @@ impl Member {
             }
             Change::ForceSingle(_) => return Err(EtcdError::MemberNotFound.into()),
         };
-        let directory = self.directory.current();
-        directory.check_change(change, self.options.learners_max)?;
+        let member_list = self.member_list.current();
+        member_list.check_change(change, self.options.learners_max)?;
         Ok(consensus_change)
     }
 
@@ -303,9 +304,9 @@ impl Member {
 
     /// Members that were added as voters, are still Raft learners, and have caught up.
     fn ready_for_promotion(&self) -> Vec<MemberId> {
-        let directory = self.directory.current();
+        let member_list = self.member_list.current();
         let voters = self.replication.consensus.voters();
-        directory
+        member_list
             .voters()
             .map(|member| member.id())
             .filter(|id| !voters.contains(id))
@@ -326,7 +327,7 @@ impl Member {
             Some(true) => {}
             Some(false) => return Err(EtcdError::LearnerNotReady.into()),
             // A new leader has no replication progress yet.
-            None if self.directory.current().members.contains_key(&id) => {
+            None if self.member_list.current().members.contains_key(&id) => {
                 return Err(LeaderCallError::NotLeader);
             }
             None => return Err(EtcdError::MemberNotFound.into()),
@@ -347,9 +348,9 @@ impl Member {
         if !self.options.strict_reconfig_check {
             return Ok(());
         }
-        let directory = self.directory.current();
+        let member_list = self.member_list.current();
         // A learner does not affect the quorum, and an unknown ID is rejected later with its own error.
-        if directory.members.get(&id).is_none_or(|member| member.is_learner) {
+        if member_list.members.get(&id).is_none_or(|member| member.is_learner) {
             return Ok(());
         }
         let (started, voters) = self.started_voters(Some(id));
@@ -371,14 +372,14 @@ impl Member {
     }
 
     fn voter_ids(&self) -> BTreeSet<MemberId> {
-        self.directory.current().voters().map(|member| member.id()).collect()
+        self.member_list.current().voters().map(|member| member.id()).collect()
     }
 
     /// Counts the voters that have started (published a name) and all voters, excluding `except`.
     fn started_voters(&self, except: Option<MemberId>) -> (usize, usize) {
-        let directory = self.directory.current();
+        let member_list = self.member_list.current();
         let voters: Vec<_> =
-            directory.voters().filter(|member| Some(member.id()) != except).collect();
+            member_list.voters().filter(|member| Some(member.id()) != except).collect();
         let started = voters.iter().filter(|member| !member.name.is_empty()).count();
         (started, voters.len())
     }
@@ -421,8 +422,7 @@ pub async fn auto_promote_learners(member: Arc<Member>) {
     }
 }
 
-/// Records a membership change as an event.
-fn record_change(change: &Change) {
+fn record_event(change: &Change) {
     let text = match change {
         Change::Add(member) => format!("{:x} added", member.id),
         Change::Remove(id) => format!("{id:x} removed"),

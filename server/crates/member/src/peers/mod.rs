@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use metastore_consensus::{PeerAddress, PeerDirectory};
+use metastore_consensus::{PeerAddress, PeerResolver};
 use metastore_data_directory::identity::SeedMember;
 use metastore_network::ListenUrl;
 use metastore_proto::error_text::EtcdError;
@@ -17,25 +17,25 @@ use prost::Message;
 
 use self::transport::address_of;
 use crate::Member;
-use crate::cluster::MemberDirectory;
+use crate::cluster::SharedMemberList;
 
-/// Resolves peer addresses from the replicated directory, falling back to the seeds.
+/// Resolves peer addresses from the replicated member list, falling back to the initial members.
 pub struct Peers {
-    directory: Arc<MemberDirectory>,
+    member_list: Arc<SharedMemberList>,
     seeds: Vec<SeedMember>,
 }
 
 impl Peers {
     /// `seeds` are the members that were known at first startup.
-    pub const fn new(directory: Arc<MemberDirectory>, seeds: Vec<SeedMember>) -> Self {
-        Self { directory, seeds }
+    pub const fn new(member_list: Arc<SharedMemberList>, seeds: Vec<SeedMember>) -> Self {
+        Self { member_list, seeds }
     }
 }
 
-impl PeerDirectory for Peers {
+impl PeerResolver for Peers {
     fn addresses(&self, member: MemberId) -> Vec<PeerAddress> {
-        let directory = self.directory.current();
-        let urls = match directory.members.get(&member) {
+        let member_list = self.member_list.current();
+        let urls = match member_list.members.get(&member) {
             Some(member) => &member.peer_urls,
             None => match self.seeds.iter().find(|seed| seed.id == member) {
                 Some(seed) => &seed.peer_urls,
@@ -49,7 +49,7 @@ impl PeerDirectory for Peers {
     }
 
     fn is_removed(&self, member: MemberId) -> bool {
-        self.directory.current().removed.contains(&member)
+        self.member_list.current().removed.contains(&member)
     }
 }
 
@@ -70,8 +70,8 @@ impl Member {
         body: Bytes,
         timeout: Duration,
     ) -> Result<T, RequestError> {
-        // Each call target gets a connection, so clients must not be able to invent member IDs.
-        if !self.directory.current().members.contains_key(&member) {
+        // Reject unknown IDs, or a client could make us allocate connection state for arbitrarily many.
+        if !self.member_list.current().members.contains_key(&member) {
             return Err(EtcdError::MemberNotFound.into());
         }
         let consensus = &self.replication.consensus;

@@ -50,7 +50,7 @@ impl PeerService {
 
     /// Starts serving calls for `member`.
     pub fn serve(&self, member: &Arc<Member>) {
-        // A second call would mean two members in one process, which startup does not do.
+        // Cannot fail: startup calls this only once.
         let _ = self.member.set(Arc::downgrade(member));
     }
 }
@@ -139,7 +139,7 @@ impl PeerHandler for PeerService {
                 .ok_or_else(|| format!("this version does not support the call {method}"))?;
             let member = member.ok_or("this member is still starting")?;
             let response = async move {
-                // The caller has timed out by then, and calls per connection are limited.
+                // Concurrent calls per connection are limited, so free the slot once the caller has timed out.
                 let timeout = match call {
                     PeerCall::Defragment | PeerCall::HashKv | PeerCall::Scrub => Duration::MAX,
                     _ => member.replication.request_timeout(),

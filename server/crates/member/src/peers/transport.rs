@@ -1,6 +1,6 @@
 //! Peer connections over TCP or Unix sockets, with or without TLS.
 //!
-//! Consensus only sees streams. This module creates them.
+//! This module dials and accepts them, and passes them to the consensus crate as byte streams.
 
 use std::io;
 use std::net::IpAddr;
@@ -125,7 +125,7 @@ impl Connector for PeerDialer {
     }
 }
 
-/// Formats a dial error the way Go does.
+/// Formats a dial error like Go's `net.Dial`, to match etcd's logs.
 fn dial_error(address: &PeerAddress, error: &io::Error) -> io::Error {
     let network = match address {
         PeerAddress::Tcp { .. } => "tcp",
@@ -162,11 +162,10 @@ pub struct PeerSocket {
     pub socket: BoundSocket,
     /// The TLS configuration, if TLS is enabled.
     pub tls: Option<Arc<ServerTls>>,
-    /// Whether plaintext is accepted. If TLS is too, the first byte of a connection tells them apart.
+    /// Whether plaintext is accepted. If `tls` is also set, a connection's first byte selects the protocol.
     pub insecure: bool,
 }
 
-/// Accepts peer connections.
 struct PeerListener {
     socket: Socket,
     tls: Option<Arc<ServerTls>>,

@@ -318,7 +318,7 @@ fn a_mutated_command_is_rejected_or_applied() {
     metastore_mutations::mutated(&corpus, &[], |bytes| {
         if let Ok(command) = decode_command(Bytes::copy_from_slice(bytes)) {
             let member = members.next().expect("the iterator is infinite");
-            member.apply_command(&command).expect("it can be applied");
+            member.apply_command(&command).expect("a decodable command can be applied");
         }
     });
 }
@@ -344,7 +344,7 @@ fn a_lease_granted_just_before_a_cutover_survives_it() {
     assert_eq!(lease.map(|lease| lease.granted_ttl), Some(60));
 }
 
-/// A lagging member applies the last revision and the final step in one batch.
+/// A lagging member applies the last revision and the cutover's `End` step in one batch.
 #[test]
 fn the_last_mirrored_revision_is_published_only_once_readable() {
     let member = Member::new(EngineKind::Memory);
@@ -437,7 +437,7 @@ fn a_concurrent_build_does_not_replace_a_newer_snapshot() {
         follower.assert_snapshot_is_current();
         eventually("the older snapshot is removed", || follower.snapshot_count() == 1);
 
-        // A crash may leave both.
+        // A crash may leave both the older and the newer snapshot on disk.
         let other = Member::new(kind);
         other.put(5);
         let engine = other.machine.keyspace().reader().engine();
@@ -451,7 +451,7 @@ fn a_concurrent_build_does_not_replace_a_newer_snapshot() {
 }
 
 #[test]
-fn replacing_a_snapshot_at_the_same_index_leaves_no_gap() {
+fn snapshot_can_be_replaced_at_the_same_index() {
     for kind in ENGINES {
         let member = Member::new(kind);
         member.put(5);
@@ -459,10 +459,10 @@ fn replacing_a_snapshot_at_the_same_index_leaves_no_gap() {
         // As after a defragmentation.
         let second = member.machine.build_snapshot().unwrap();
         assert_eq!(first.applied, second.applied);
-        assert!(first.directory.exists(), "it is still in use here");
+        assert!(first.directory.exists(), "the first snapshot is still referenced");
         assert!(second.directory.exists());
         drop((first, second));
-        eventually("the first one is removed", || member.snapshot_count() == 1);
+        eventually("the older snapshot is removed", || member.snapshot_count() == 1);
         let member = member.restart();
         member.assert_snapshot_is_current();
 
@@ -473,7 +473,7 @@ fn replacing_a_snapshot_at_the_same_index_leaves_no_gap() {
 }
 
 #[test]
-fn a_replaced_database_is_removed_when_its_last_reader_is_done() {
+fn replaced_database_is_kept_until_readers_finish() {
     let leader = Member::new(EngineKind::RocksDb);
     leader.put(10);
     leader.machine.build_snapshot().unwrap();
@@ -525,7 +525,7 @@ async fn a_pending_compaction_in_a_snapshot_is_resumed() {
     }
 }
 
-/// Members compare these hashes, and a mismatch raises an alarm.
+/// Members compare compaction hashes, and a mismatch raises an alarm.
 #[tokio::test]
 async fn a_compaction_finished_in_a_snapshot_is_not_hashed() {
     for kind in ENGINES {

@@ -7,10 +7,7 @@ use hickory_resolver::TokioResolver;
 use hickory_resolver::proto::rr::RData;
 use metastore_certificates::Certificate;
 
-/// Checks a certificate's subject alternative names against an address. A certificate without any always passes.
-///
-/// # Errors
-/// Go's error message if no name matches.
+/// Checks a certificate's subject alternative names against an address. A certificate without SANs always passes.
 pub(super) async fn check(certificate: &Certificate, address: IpAddr) -> Result<(), String> {
     let addresses: Vec<_> = certificate.ip_addresses().collect();
     let dns_names: Vec<_> = certificate.dns_names().collect();

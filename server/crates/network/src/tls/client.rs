@@ -13,7 +13,7 @@ use tokio_rustls::TlsConnector;
 
 use super::TlsSettings;
 use super::identity::Identity;
-use super::server::{files, provider, versions};
+use super::server::{key_pair_paths, provider, versions};
 use super::verifier::{Verifier, with_certificate_errors};
 use super::{TlsError, text};
 use crate::stream::BoxedStream;
@@ -42,7 +42,7 @@ impl ClientTls {
         let mut config = if settings.is_empty() {
             builder.with_no_client_auth()
         } else {
-            let (cert, key) = files(settings)?;
+            let (cert, key) = key_pair_paths(settings)?;
             let (cert, key) = match (&settings.client_cert_file, &settings.client_key_file) {
                 (Some(cert), Some(key)) => (cert.as_path(), key.as_path()),
                 (None, None) => (cert, key),
@@ -85,7 +85,7 @@ impl ClientTls {
     /// Performs the handshake with `host`. The caller applies the timeout.
     ///
     /// # Errors
-    /// An I/O error, with Go's message, if either side rejects the other's certificate or the connection fails.
+    /// An I/O error, worded as in etcd, if either side rejects the other's certificate or the connection fails.
     pub fn connect<'a>(
         &'a self,
         stream: BoxedStream,
@@ -93,7 +93,7 @@ impl ClientTls {
     ) -> BoxFuture<'a, io::Result<BoxedStream>> {
         async move {
             let host = self.server_name.as_deref().unwrap_or(host);
-            // Addresses in certificates have no zone.
+            // Strip the IPv6 zone, which IP SANs do not include.
             let host = host.split_once('%').map_or(host, |(address, _)| address);
             let name = ServerName::try_from(host.to_owned())
                 .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;

@@ -3,10 +3,8 @@
 //! A listener or dialer passes [`TlsSettings`] and gets a [`ServerTls`] or a [`ClientTls`].
 //!
 //! Every handshake checks for changed files (one `stat` each), so certificates, keys, CAs and CRLs can be rotated at
-//! any time. If a file is invalid, we log a warning and keep the previous contents, since it is probably being
+//! any time. If a file is invalid, we log a warning and keep the previous contents, since the file is probably being
 //! replaced.
-//!
-//! `text` reproduces the error messages that etcd gets from Go's TLS library.
 
 mod addresses;
 mod cipher_suites;

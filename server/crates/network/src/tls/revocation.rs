@@ -28,7 +28,7 @@ impl Revocations {
             tracing::warn!(
                 %error,
                 "the certificate revocation list cannot be read; connections with a certificate \
-                 are rejected until it can"
+                 are rejected until it is readable"
             );
         }
         revocations
@@ -44,10 +44,7 @@ impl Revocations {
         Ok(serials)
     }
 
-    /// Rejects a chain that contains a revoked certificate.
-    ///
-    /// # Errors
-    /// etcd's message for a revoked certificate, or the reason why the CRL cannot be read.
+    /// Rejects a chain that contains a revoked certificate. Rejects every chain until the CRL has been loaded.
     pub(super) fn check(&self, chain: &[CertificateDer<'_>]) -> Result<(), TlsError> {
         let serials = self.serials()?;
         for certificate in chain {
@@ -70,7 +67,7 @@ fn parse(contents: &[u8]) -> Result<HashSet<Vec<u8>>, TlsError> {
         vec![CertificateRevocationListDer::from(contents.to_vec())]
     };
     if lists.is_empty() {
-        return Err(TlsError::RevocationList("no list in the file".to_owned()));
+        return Err(TlsError::RevocationList("the file contains no CRL".to_owned()));
     }
     let mut serials = HashSet::new();
     for list in &lists {

@@ -49,7 +49,7 @@ pub struct AcceptedConnection {
 /// Performs server handshakes.
 pub struct ServerTls {
     acceptor: TlsAcceptor,
-    handshakes: Handle,
+    handshake_runtime: Handle,
     revocations: Option<Revocations>,
     endpoint: Endpoint,
     verifies_sans: bool,
@@ -76,7 +76,6 @@ pub(super) fn provider(settings: &TlsSettings) -> Result<Arc<CryptoProvider>, Tl
     Ok(Arc::new(provider))
 }
 
-/// The configured protocol versions.
 pub(super) fn versions(settings: &TlsSettings) -> Vec<&'static SupportedProtocolVersion> {
     let min_version = settings.min_version.unwrap_or(TlsVersion::Tls12);
     let max_version = settings.max_version.unwrap_or(TlsVersion::Tls13);
@@ -87,8 +86,7 @@ pub(super) fn versions(settings: &TlsSettings) -> Vec<&'static SupportedProtocol
         .collect()
 }
 
-/// The certificate and key paths.
-pub(super) fn files(settings: &TlsSettings) -> Result<(&Path, &Path), TlsError> {
+pub(super) fn key_pair_paths(settings: &TlsSettings) -> Result<(&Path, &Path), TlsError> {
     match (&settings.cert_file, &settings.key_file) {
         (Some(cert), Some(key)) => Ok((cert, key)),
         (cert, key) => {
@@ -114,7 +112,7 @@ impl ServerTls {
         endpoint: Endpoint,
         protocols: &[&str],
     ) -> Result<Self, TlsError> {
-        let (cert_file, key_file) = files(settings)?;
+        let (cert_file, key_file) = key_pair_paths(settings)?;
         let identity = Arc::new(Identity::open(cert_file, key_file)?);
         let requires_certificates = settings.requires_client_certificates();
         let builder = ServerConfig::builder_with_provider(provider(settings)?)
@@ -134,7 +132,7 @@ impl ServerTls {
         }
         Ok(Self {
             acceptor: TlsAcceptor::from(Arc::new(config)),
-            handshakes: start_handshake_runtime()
+            handshake_runtime: start_handshake_runtime()
                 .map_err(|error| TlsError::Settings(error.to_string()))?,
             revocations: settings.crl_file.as_deref().map(Revocations::new),
             endpoint,
@@ -149,7 +147,7 @@ impl ServerTls {
         self
     }
 
-    /// Performs the handshake. On failure, logs etcd's message and returns `None`.
+    /// Performs the handshake. On failure, logs the rejection as etcd does and returns `None`.
     pub fn accept<'a>(
         &'a self,
         stream: BoxedStream,
@@ -164,7 +162,7 @@ impl ServerTls {
         remote: &Remote,
     ) -> Option<AcceptedConnection> {
         let handshake = with_certificate_errors(self.acceptor.accept(stream));
-        let handshake = AbortOnDropHandle::new(self.handshakes.spawn(handshake));
+        let handshake = AbortOnDropHandle::new(self.handshake_runtime.spawn(handshake));
         let handshake = async { handshake.await? };
         let stream = match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await {
             Ok(Ok(stream)) => stream,

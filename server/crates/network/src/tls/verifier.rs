@@ -38,12 +38,12 @@ pub(super) async fn with_certificate_errors<T>(
 
 /// Builds an error with this alert, and stores the reason.
 fn rejection(alert: CertificateError, reason: String) -> Error {
-    // Outside a handshake there is no slot for the reason.
+    // The task-local is only set during a handshake.
     let _ = REJECTION_REASON.try_with(|slot| slot.set(Some(reason)));
     Error::InvalidCertificate(alert)
 }
 
-/// The alert `bad certificate`.
+/// An error that makes rustls send the `bad_certificate` alert.
 const BAD_CERTIFICATE: CertificateError = CertificateError::NotValidForName;
 
 /// Verifies remote certificates. The CA file is reloaded when it changes.
@@ -168,13 +168,13 @@ fn verification_message(rejection: &VerifyError) -> String {
 
 impl fmt::Debug for Verifier {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("Trust")
+        formatter.write_str("Verifier")
     }
 }
 
 impl ClientCertVerifier for Verifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        // Send no hints, because the CAs may change at any time.
+        // Do not advertise the accepted CAs, because they may change at any time.
         &[]
     }
 
