@@ -498,9 +498,10 @@ async fn users_and_permissions_are_mirrored() {
         .await;
         on_source(&[root, "user", "grant-role", "bob", "fruit"]);
         // A token must not outlive its user, even if a new user has the same name.
-        let mut client = cluster.members[0].client();
+        let client = cluster.members[0].client();
         let login = pb::AuthenticateRequest { name: "bob".into(), password: "bean".into() };
-        let token = client.auth.authenticate(login).await.unwrap().into_inner().token;
+        let auth = pb::auth_client::AuthClient::connect(endpoint.clone()).await;
+        let token = auth.unwrap().authenticate(login).await.unwrap().into_inner().token;
         on_source(&[root, "user", "delete", "bob"]);
         on_source(&[root, "user", "add", "bob:bean"]);
         on_source(&[root, "user", "grant-role", "bob", "fruit"]);

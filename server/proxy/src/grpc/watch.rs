@@ -366,7 +366,7 @@ impl WatchProxy {
             next_revision: start_revision,
             is_created: false,
             is_synced: false,
-            receivers: HashMap::from([(id, receiver)]),
+            receivers: HashMap::from([(number, receiver)]),
             _task: UpstreamTask(Some(tokio::spawn(run_upstream).abort_handle())),
         });
     }
