@@ -5,7 +5,7 @@ set -euo pipefail
 
 export ETCDCTL_ENDPOINTS=${ETCDCTL_ENDPOINTS:-http://127.0.0.1:2379}
 
-echo "== save: one file, from one member, at one moment"
+echo "== save: a consistent snapshot from one member"
 metastorectl snapshot save backup.db
 
 echo "== verify: digest, pages, history"

@@ -23,7 +23,7 @@ metastorectl elect "$election" first >"$dir/first" &
 first=$!
 within 20 grep -q first "$dir/first"
 
-echo "== the second one waits"
+echo "== the second candidate waits"
 metastorectl elect "$election" second >"$dir/second" &
 second=$!
 

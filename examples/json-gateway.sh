@@ -12,7 +12,7 @@ echo "== a key"
 call kv/put "{\"key\":\"$key\",\"value\":\"$(base64_of blue)\"}"
 call kv/range "{\"key\":\"$key\"}"
 
-echo "== update it only if no other client has"
+echo "== update the key only if it has not changed"
 call kv/txn "{
   \"compare\": [{\"key\":\"$key\",\"target\":\"VERSION\",\"version\":\"1\"}],
   \"success\": [{\"request_put\":{\"key\":\"$key\",\"value\":\"$(base64_of red)\"}}],

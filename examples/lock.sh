@@ -8,18 +8,18 @@ lock=examples/lock
 dir=$(mktemp -d)
 trap 'kill $(jobs -p) 2>/dev/null || true; rm -rf "$dir"' EXIT
 
-echo "== the first one gets the lock and runs a command while it holds it"
+echo "== the first process acquires the lock and runs a command"
 mkfifo "$dir/done"
 metastorectl lock "$lock" -- sh -c "echo first >>'$dir/order'; cat '$dir/done' >/dev/null; echo first done >>'$dir/order'" &
 first=$!
 until grep -qs first "$dir/order"; do sleep 0.1; done
 
-echo "== the second one waits"
+echo "== the second process waits"
 metastorectl lock "$lock" -- sh -c "echo second >>'$dir/order'" &
 second=$!
 until [ "$(metastorectl get --prefix --keys-only "$lock/" | grep -c .)" -eq 2 ]; do sleep 0.1; done
 
-echo "== and gets it when the first one is done"
+echo "== the second process acquires the lock once it is released"
 echo go >"$dir/done"
 wait "$first" "$second"
 cat "$dir/order"

@@ -31,7 +31,7 @@ first=$(register first 10.0.0.1:8080)
 second=$(register second 10.0.0.2:8080)
 metastorectl lease keep-alive "$first" >/dev/null &
 metastorectl lease keep-alive "$second" >/dev/null &
-renewing_second=$!
+second_keep_alive_pid=$!
 
 echo "== a client lists them, and watches from the next revision"
 metastorectl get --prefix "$service/"
@@ -40,9 +40,9 @@ metastorectl watch --prefix "$service/" --rev="$((revision + 1))" >"$dir/changes
 
 echo "== the first instance leaves, the second one dies"
 metastorectl lease revoke "$first"
-kill -KILL "$renewing_second"
+kill -KILL "$second_keep_alive_pid"
 
-echo "== the client sees both go"
+echo "== the client receives both delete events"
 within 20 grep -q "$service/first" "$dir/changes"
 within 60 grep -q "$service/second" "$dir/changes"
 cat "$dir/changes"

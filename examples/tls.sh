@@ -3,8 +3,8 @@
 # writes and reads with metastorectl, rotates the server certificate without a restart, and stops.
 #
 #   METASTORE   the server (default: target/debug/metastore of this tree, which `make run` builds)
-#   METASTORECTL metastorectl (default: from the path)
-#   PORT        the client port; the next one is the peer port (default: 12379)
+#   METASTORECTL the client (default: metastorectl in PATH)
+#   PORT        the client port; the peer port is PORT + 1 (default: 12379)
 set -euo pipefail
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)

@@ -13,7 +13,6 @@ debian=${XDG_CACHE_HOME:-$HOME/.cache}/metastore/debian-$(sed -n 's/^VERSION_COD
 
 say() { echo "packages: $*" >&2; }
 die() { say "$*" && exit 1; }
-# eventually COMMAND…
 eventually() {
     local deadline=$((SECONDS + 90))
     until "$@" >"$work/attempt" 2>&1; do

@@ -8,7 +8,7 @@ cargo fmt --all --check
 # The planted bugs' patches must still apply.
 git apply --check tests/planted-bugs/*.patch
 cargo clippy --workspace --all-targets -- -D warnings
-# Tests that are only run manually, and the feature set of `make run`.
+# Also lint the manually run tests, and the feature set of `make run`.
 cargo clippy --workspace --test object_stores -- -D warnings
 cargo clippy --package metastore-server --package metastorectl --no-default-features -- -D warnings
 
@@ -17,7 +17,6 @@ shellcheck=$(.ci/scripts/tool.sh shellcheck)
 git grep --untracked -lzE '^(#!.*[/ ](ba)?sh$|# shellcheck shell=)' -- ':!*.md' ':!*.rs' |
     xargs -0 "$shellcheck" --external-sources --source-path=SCRIPTDIR --severity=info --exclude=SC2015,SC2016,SC2317,SC2329
 
-# Lint the GitHub workflows.
 "$(.ci/scripts/tool.sh actionlint)" -shellcheck "$shellcheck"
 
 deny=$(.ci/scripts/tool.sh cargo-deny)

@@ -4,7 +4,7 @@
 #
 #   .ci/scripts/dist.sh
 #   BIN_DIR=DIR .ci/scripts/dist.sh        packages existing binaries, to test a packaging change
-#   REGISTRY=ghcr.io/OWNER                  where the charts and the manifest look for the images [default: on the nodes]
+#   REGISTRY=ghcr.io/OWNER                  the image registry in the charts and the manifest [default: none]
 #   MAINTAINER='Name <address>'             the maintainer of the Debian packages [default: the author of the last commit]
 set -euo pipefail
 
@@ -31,14 +31,13 @@ SOURCE_DATE_EPOCH=$(git log -1 --format=%ct)
 METASTORE_GIT_SHA=$(git describe --always --exclude='*' --abbrev=12 --dirty)
 
 if [ -z "${BIN_DIR:-}" ]; then
-    # Without this machine's paths, the build is reproducible.
+    # Remap local paths to make the build reproducible.
     for mapping in "$PWD=/metastore" "$target=/metastore/target" "${CARGO_HOME:-$HOME/.cargo}=/cargo"; do
         export RUSTFLAGS="${RUSTFLAGS:-} --remap-path-prefix=$mapping" CFLAGS="${CFLAGS:-} -ffile-prefix-map=$mapping"
     done
     say "building $METASTORE_GIT_SHA"
-    # It embeds SOURCE_DATE_EPOCH, and cargo does not notice that this has changed.
+    # The age crate embeds SOURCE_DATE_EPOCH, and cargo does not rebuild it when the variable changes.
     cargo clean --release --package age
-    # The packages have no debug information.
     CARGO_PROFILE_RELEASE_DEBUG=false cargo build --release --locked --bins "${packages[@]}"
     BIN_DIR=$target/release
 fi
@@ -95,7 +94,7 @@ while IFS='|' read -r crate _; do
     find "${CARGO_HOME:-$HOME/.cargo}"/registry/src/*/"${crate/ v/-}" -maxdepth 3 -type f -regextype egrep \
         -iregex '.*/(unlicense|licen[cs]e|copying|copyright|notice)[^/]*' -print0 | sort --zero-terminated | xargs -0 --no-run-if-empty cat
 done <<<"$crates" | gzip -9 --no-name >"$tree/share/doc/metastore/LICENSE.libraries.gz"
-# cargo-cyclonedx would write a file for each crate of the workspace, with this machine's paths.
+# Generate the SBOM. cargo-cyclonedx is unsuitable: it writes one file per workspace crate, and embeds local paths.
 jq --raw-input --slurp --arg version "$version" '{
     bomFormat: "CycloneDX", specVersion: "1.6", version: 1,
     metadata: {component: {type: "application", name: "metastore", version: $version}},
@@ -118,7 +117,7 @@ printf 'metastore (%s-1) stable; urgency=medium\n\n  * Upstream release.\n\n -- 
 make --directory "$tree" --file debian/rules binary DEB_RULES_REQUIRES_ROOT=no >/dev/null
 mv "$work"/*.deb "$target/dist/"
 
-# They are the same for all architectures, so only one architecture builds them.
+# The charts are the same for all architectures, so only one architecture builds them.
 if [ "$(dpkg --print-architecture)" = amd64 ]; then
     say "packaging the charts"
     helm=$(tests/kubernetes/install.sh --helm | tail -n 1)/helm

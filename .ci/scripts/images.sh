@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# `make images`: the only definition of the server's and the operator's image. Writes one archive that Docker, kind, minikube,
+# `make images`: builds the server and operator images. Writes one archive that Docker, kind, minikube,
 # k3s and containerd can load. It needs no container engine: an image has only the binaries and their shared libraries.
 #
 #   .ci/scripts/images.sh                    builds unoptimised binaries, and writes target/images.tar
@@ -7,7 +7,7 @@
 #   BIN_DIR=DIR .ci/scripts/images.sh FILE  takes the binaries from DIR, and writes FILE
 set -euo pipefail
 
-# The user of our Pods.
+# The UID that the operator and its Pods run as.
 readonly nonroot=65532
 
 say() { echo "images: $*" >&2; }
@@ -26,10 +26,10 @@ version=$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml | head -n 1)
 umask 022
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
-# Reproducible.
+# Fixed order, timestamps and ownership make the archives reproducible.
 tar=(tar --create --sort=name --mtime=@0 --owner=0 --group=0 --numeric-owner)
 
-# copy ROOT FILE…: copies files of this machine to the same paths below ROOT.
+# copy ROOT FILE…: copies host files to the same paths under ROOT.
 copy() { cp --dereference --parents --target-directory "$@"; }
 
 # add_package ROOT PACKAGE: records a Debian package where vulnerability scanners look for it in distroless images.
@@ -57,7 +57,7 @@ root_filesystem() {
         owner=$(dpkg-query --search "*$(realpath "$library" | sed 's|^/usr||')" | sed -n '1s/: .*//p')
         add_package "$root" "$owner"
     done
-    # For the object stores of backups.
+    # Backups need the root CAs to connect to object stores.
     copy "$root" /etc/ssl/certs/ca-certificates.crt /etc/os-release /etc/debian_version
     add_package "$root" ca-certificates
     printf '%s\n' root:x:0:0::/:/sbin/nologin "nonroot:x:$nonroot:$nonroot::/:/sbin/nologin" >"$root/etc/passwd"
@@ -65,7 +65,7 @@ root_filesystem() {
     echo "hosts: files dns" >"$root/etc/nsswitch.conf"
 }
 
-# image NAME CONFIG: CONFIG has fields of the image's configuration, as JSON.
+# image NAME CONFIG: writes an image's layer and configuration. CONFIG holds extra JSON fields for the latter.
 image() {
     local name=$1 layer
     "${tar[@]}" --file "$work/$name.tar" --directory "$work/$name" .
@@ -79,7 +79,7 @@ JSON
     say "$name:$version: $(du --apparent-size --block-size=M "$work/$name.tar" | cut -f1)"
 }
 
-# It replaces etcd's image, so it has the same commands, working directory and user. kubeadm's keys and data are readable only by root.
+# A drop-in replacement for etcd's image, with the same commands, working directory and user. kubeadm's keys and data are readable only by root.
 root_filesystem metastore metastore metastorectl metastoreutl
 for suffix in "" ctl utl; do ln -s "metastore$suffix" "$work/metastore/usr/local/bin/etcd$suffix"; done
 image metastore '"User": "0", "Cmd": ["/usr/local/bin/etcd"], "WorkingDir": "/var/lib/etcd", "ExposedPorts": {"2379/tcp": {}, "2380/tcp": {}}'

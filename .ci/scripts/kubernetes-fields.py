@@ -18,7 +18,7 @@ import tempfile
 VERSION = "v0.37.4"
 # CRDs and APIServices are stored as JSON.
 MODULES = ["api", "apimachinery"]
-# Never stored.
+# API groups that are never stored in etcd.
 EXCLUDED_GROUPS = {"apidiscovery", "extensions", "testapigroup"}
 TARGET = pathlib.Path(__file__).parents[2] / "server/crates/gateway/ui/kubernetes.txt"
 
@@ -31,7 +31,7 @@ TAG = re.compile(r'(\S+) +`json:"(\w*)([^"]*)"[^`]* protobuf:"(?:[^"]*name=(\w+)
 FIELD = re.compile(r"^  (?:(optional|required|repeated) (\S+)|map<string, (\S+)>) (\w+) = (\d+)", re.MULTILINE)
 
 
-def short(name):
+def short_name(name):
     """Returns GROUP.VERSION.NAME, or GROUP.NAME for types without a version."""
     parts = name.split(".")
     return ".".join(parts[-3:] if re.match(r"v\d", parts[-2]) else parts[-2:])
@@ -50,7 +50,7 @@ def download():
         yield from pathlib.Path(module["Dir"]).rglob("generated.proto")
 
 
-def read(path):
+def parse_messages(path):
     text = path.read_text()
     package = re.search(r"^package (\S+);", text, re.MULTILINE)[1]
     sources = "".join(source.read_text() for source in path.parent.glob("*.go") if "generated" not in source.name)
@@ -58,20 +58,20 @@ def read(path):
     tags = {(name, tag[3] or tag[0][0].lower() + tag[0][1:]): tag[:3] for name, body in STRUCT.findall(sources) for tag in TAG.findall(body)}
     for name, body in re.findall(r"^message (\w+) \{\n(.*?)^\}", text, re.MULTILINE | re.DOTALL):
         fields = []
-        for label, simple, value, field, number in FIELD.findall(body):
-            kind = simple or value
-            source, in_json, options = tags.get((name, field), ("", field, ""))
+        for label, field_type, map_value_type, field, number in FIELD.findall(body):
+            kind = field_type or map_value_type
+            go_type, json_name, options = tags.get((name, field), ("", field, ""))
             if kind in TYPES:
                 kind = TYPES[kind]
-                if kind in ("#", "?", "~") and not label == "repeated" and ("*" in source or "omit" not in options):
+                if kind in ("#", "?", "~") and not label == "repeated" and ("*" in go_type or "omit" not in options):
                     kind += "0"
             else:
-                kind = ":" + short(kind if kind.startswith(".") else f"{package}.{kind}")
-            fields.append((int(number), in_json or "^", kind, "%" if value else "*" if label == "repeated" else ""))
-        yield short(f"{package}.{name}"), sorted(fields)
+                kind = ":" + short_name(kind if kind.startswith(".") else f"{package}.{kind}")
+            fields.append((int(number), json_name or "^", kind, "%" if map_value_type else "*" if label == "repeated" else ""))
+        yield short_name(f"{package}.{name}"), sorted(fields)
 
 
-def stored(messages):
+def stored_messages(messages):
     """Returns the messages reachable from stored objects, using only the most stable version of each kind."""
     def stability(name):
         major, level, minor = re.search(r"\.v(\d+)(alpha|beta)?(\d*)\.", name).groups()
@@ -96,14 +96,14 @@ def stored(messages):
 
 
 def main():
-    messages = {name: fields for path in download() for name, fields in read(path)}
+    messages = {name: fields for path in download() for name, fields in parse_messages(path)}
     lines = []
-    for name in sorted(stored(messages)):
+    for name in sorted(stored_messages(messages)):
         words, last = [name], 0
-        for number, field, kind, many in messages[name]:
+        for number, field, kind, suffix in messages[name]:
             # Omit the package if it is the message's own.
             kind = re.sub(rf"^:{re.escape(name.rsplit('.', 1)[0])}\.", ":", kind)
-            words.append(("" if number == last + 1 else f"{number};") + field + kind + many)
+            words.append(("" if number == last + 1 else f"{number};") + field + kind + suffix)
             last = number
         lines.append(" ".join(words) + "\n")
     TARGET.write_text("".join(lines))

@@ -5,11 +5,9 @@
 #   .ci/scripts/run.sh [members] [flags for every member…]
 #
 # One member runs with the default options: clients on port 2379, data in ./default.metastore.
-# Member N of several (from 1) serves clients on port 2379 + 10·(N−1) and the other members on the port
-# above it, with its data below target/run. All logs go to target/run.
+# In a cluster, client ports are 2379, 2389, …, peer ports 2380, 2390, …, and data is in target/run. Logs always go there.
 set -euo pipefail
 
-# How long to wait for the members to serve clients.
 readonly start_timeout_seconds=60
 
 say() { echo "run: $*" >&2; }
@@ -21,8 +19,7 @@ binaries=${CARGO_TARGET_DIR:-target}/debug
 # Profiling and uncommon TLS key types need forty more crates; `make build` includes them.
 packages=(--package metastore-server --package metastorectl --no-default-features)
 
-# The crates that are not compiled yet.
-missing_crates() {
+uncompiled_crates() {
     comm -23 <(cargo tree --quiet "${packages[@]}" --edges normal,build --prefix none --format '{p}' | cut -d' ' -f1 | sort -u) \
         <(find "$binaries/.fingerprint" -mindepth 1 -maxdepth 1 -printf '%f\n' 2>/dev/null | sed 's/-[0-9a-f]*$//' | sort -u)
 }
@@ -52,13 +49,13 @@ show_progress() {
 
 cargo_directory=$(.ci/scripts/rust.sh)
 [ -z "$cargo_directory" ] || export PATH="$cargo_directory:$PATH"
-count=$(missing_crates | wc -l)
-# CPU seconds on a fast machine. A slow one takes three times as long.
+count=$(uncompiled_crates | wc -l)
+# Estimate the build time: one CPU second per crate on a fast machine, three on a slow one.
 seconds=$count
 compgen -G "${XDG_CACHE_HOME:-$HOME/.cache}/metastore/rocksdb-*/lib/*.a" >/dev/null || seconds=$((seconds + 120))
 if [ "$seconds" -gt 60 ]; then
     minutes=$((seconds / $(nproc) / 60 + 1))
-    say "this takes $minutes to $((3 * minutes)) minutes on $(nproc) cores; later runs take seconds"
+    say "the build takes $minutes to $((3 * minutes)) minutes on $(nproc) cores; later runs take seconds"
 fi
 source .ci/scripts/environment.sh dev
 cargo build "${packages[@]}" 2>&1 | show_progress "$((count > 0 ? count : 1))"
@@ -137,7 +134,7 @@ check_members() {
     done
 }
 
-# The log, not a health check: another server may be listening on the port.
+# Poll the log, not a health check: another server may be listening on the port.
 SECONDS=0
 until [ -z "$(grep -L 'ready to serve client requests' "${logs[@]}")" ]; do
     check_members

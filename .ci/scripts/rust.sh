@@ -67,7 +67,7 @@ try_toolchain() {
 
 try_toolchain stable
 try_toolchain "$minimum"
-# Installing "stable" again would update it, and it may be the user's default.
+# If an outdated "stable" exists, install the minimum version instead, so as not to update the user's default.
 toolchain=stable
 ! "$rustup" which --toolchain stable cargo >/dev/null 2>&1 || toolchain=$minimum
 say "installing the Rust toolchain $toolchain with rustup; your default toolchain stays as it is"

@@ -36,7 +36,9 @@ jobs:
           # RocksDB and the external tools.
           cache-directories: ~/.cache/metastore
           save-if: ${{ github.ref == 'refs/heads/main' }}
-      - run: ${{ matrix.command }}
+      # The tests of full disks and of DNS discovery skip themselves without root.
+      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" ${{ matrix.command }}
+      - run: sudo chown -R "$USER" target ~/.cargo ~/.cache
 
   check:
     name: make check

@@ -3,7 +3,7 @@ rule_files:
   - rules.yaml
 evaluation_interval: 1m
 tests:
-  - name: one member ends, and twenty minutes later the second
+  - name: one member exits, and twenty minutes later the second
     interval: 1m
     input_series:
       - series: up{job="metastore",instance="a"}
@@ -113,7 +113,7 @@ tests:
               summary: 25% of Raft log fsyncs on b take longer than 128 ms.
               description: Every write waits for this fsync on a quorum of members.
               runbook: docs/runbooks.md#slow-disk
-  - name: the store is full, as all members tell
+  - name: the store is full, as all members report
     interval: 1m
     input_series:
       - series: etcd_debugging_server_alarms{job="metastore",instance="a",server_id="8e9e05c52164694d",alarm_type="NOSPACE"}
@@ -293,7 +293,7 @@ tests:
         alertname: MetaStoreSnapshotsRejected
         exp_alerts: []
   # The checks below list all alerts that fire, so a false alert fails them, too.
-  - name: the operator and an archiver are down, and are no clusters
+  - name: the operator and an archiver are down, and do not count as clusters
     interval: 1m
     input_series:
       - series: up{job="metastore-operator",instance="a"}
@@ -318,7 +318,7 @@ tests:
         expr: *firing
         exp_samples:
           - {labels: '{alertname="MetaStoreMemberDown",job="metastore",instance="b"}', value: 1}
-  - name: a troubled cluster is deleted after ten minutes
+  - name: an unhealthy cluster is deleted after ten minutes
     interval: 1m
     input_series:
       - series: up{job="metastore",instance="a"}
@@ -442,5 +442,5 @@ tests:
       - eval_time: 5m
         expr: *firing
         exp_samples:
-          - {labels: '{alertname="MetaStoreCopyStandsStill",job="metastore",instance="a"}', value: 1}
+          - {labels: '{alertname="MetaStoreMirrorStalled",job="metastore",instance="a"}', value: 1}
           - {labels: '{alertname="MetaStoreDataDiffers",job="metastore",server_id="1"}', value: 1}

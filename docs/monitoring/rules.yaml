@@ -64,7 +64,7 @@ groups:
           summary: 'Member {{ $labels.To }} is {{ $value }} log entries behind.'
           description: 'Until it catches up, the cluster tolerates one less failure.'
           runbook: docs/runbooks.md#follower-lag
-      - alert: MetaStoreCopyStandsStill
+      - alert: MetaStoreMirrorStalled
         expr: 'metastore_mirror_stalled{job=~".*(etcd|metastore).*"} == 1'
         for: 1m
         labels:

@@ -39,15 +39,15 @@ func main() {
 	fmt.Printf("%s = %s\n", current.Kvs[0].Key, current.Kvs[0].Value)
 
 	fmt.Println("== compare-and-swap")
-	change := func() bool {
+	compareAndSwap := func() bool {
 		unchanged := clientv3.Compare(clientv3.ModRevision(colour), "=", current.Kvs[0].ModRevision)
 		response, err := client.Txn(ctx).If(unchanged).Then(clientv3.OpPut(colour, "green")).Commit()
 		check(err)
 		return response.Succeeded
 	}
 	// The second call fails, because the first one has changed the key.
-	if !change() || change() {
-		log.Fatal("the comparison is wrong")
+	if !compareAndSwap() || compareAndSwap() {
+		log.Fatal("expected only the first compare-and-swap to succeed")
 	}
 
 	fmt.Println("== one process at a time holds a lock, and loses it when its session ends")
@@ -80,7 +80,7 @@ func watchFrom(ctx context.Context, client *clientv3.Client, revision int64) {
 			for _, pair := range list.Kvs {
 				fmt.Printf("now %s = %s\n", pair.Key, pair.Value)
 			}
-			// Something changes after the list.
+			// The resumed watch must receive this write.
 			_, err = client.Put(ctx, prefix+"colour", "black")
 			check(err)
 			watchFrom(ctx, client, list.Header.Revision+1)

@@ -30,7 +30,7 @@ const TERMINATION_LOG: &str = "/dev/termination-log";
 const MANIFEST_SUFFIX: &str = ".manifest.json";
 /// Kubernetes truncates termination messages to 4096 bytes.
 const MAX_MESSAGE_BYTES: usize = 4000;
-/// Idle timeout of the snapshot stream. A member streams as it reads, so a long gap means that it is stuck.
+/// Idle timeout of the snapshot stream. A healthy member sends data continuously.
 pub const SNAPSHOT_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a new Pod keeps trying to reach its member, and the delay between attempts.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(45);
@@ -78,7 +78,7 @@ struct AgentSettings {
 }
 
 impl AgentSettings {
-    /// Reads the store's encryption key, if it has one.
+    /// Reads the backup store's encryption key, if it has one.
     fn key(&self) -> anyhow::Result<Option<String>> {
         let Some(file) = &self.key_file else {
             return Ok(None);
@@ -109,7 +109,7 @@ pub struct HashKv {
 ///
 /// # Errors
 ///
-/// Fails on invalid settings, or if the member, the store or a tool fails. The error becomes the termination message.
+/// Fails on invalid settings, or if the member, the backup store or a subprocess fails. Exit non-zero.
 pub async fn run(command: AgentCommand) -> anyhow::Result<()> {
     let outcome = run_command(command).await;
     let message = match &outcome {
@@ -148,17 +148,18 @@ async fn run_command(command: AgentCommand) -> anyhow::Result<String> {
 fn open_store(store: &BackupStore) -> anyhow::Result<Arc<dyn ObjectStore>> {
     let dir =
         std::env::var("METASTORE_BACKUP_DIRECTORY").unwrap_or_else(|_| BACKUP_VOLUME_DIR.into());
-    let at = |service, bucket, prefix| Location { service, bucket, prefix, ..Location::default() };
+    let base =
+        |service, bucket, prefix| Location { service, bucket, prefix, ..Location::default() };
     let location = if let Some(s3) = &store.s3 {
-        let location = at(Service::S3, &s3.bucket, &s3.prefix);
+        let location = base(Service::S3, &s3.bucket, &s3.prefix);
         Location { region: &s3.region, endpoint: &s3.endpoint, ..location }
     } else if let Some(gcs) = &store.gcs {
-        at(Service::Gcs, &gcs.bucket, &gcs.prefix)
+        base(Service::Gcs, &gcs.bucket, &gcs.prefix)
     } else if let Some(azure) = &store.azure {
-        let location = at(Service::Azure, &azure.container, &azure.prefix);
+        let location = base(Service::Azure, &azure.container, &azure.prefix);
         Location { account: &azure.account, endpoint: &azure.endpoint, ..location }
     } else if let Some(pvc) = &store.pvc {
-        at(Service::Directory, &dir, &pvc.prefix)
+        base(Service::Directory, &dir, &pvc.prefix)
     } else {
         bail!("the store must be one of s3, gcs, azure or pvc");
     };
@@ -176,12 +177,13 @@ async fn backup(settings: &AgentSettings) -> anyhow::Result<BackupReport> {
     let created_at = Some(Timestamp::now());
     download_snapshot(&client, &file, SNAPSHOT_IDLE_TIMEOUT).await?;
     let status: SnapshotStatus =
-        run_utility(&["snapshot", "status", &text(&file)?, "--write-out=json"])
+        run_utility(&["snapshot", "status", &path_string(&file)?, "--write-out=json"])
             .await
             .and_then(|output| Ok(serde_json::from_str(&output)?))
             .context("failed to read the snapshot")?;
-    // If the revision has been compacted in the meantime, there is no hash, and we rely on the checksum.
-    let hash = client.hash_kv(status.revision).await.ok();
+    // HashKV fails if the revision has been compacted. Keep the backup anyway: it still has a SHA-256 checksum.
+    let hash = client.hash_kv(status.revision).await;
+    let hash = hash.inspect_err(|error| tracing::warn!(%error, "the backup has no KV hash")).ok();
     let file = std::fs::File::open(file)?;
     let upload = artifact::upload(store.clone(), settings.artifact.clone(), settings.key()?, file);
     let (size_bytes, sha256) = upload.await.context("failed to upload the artifact")?;
@@ -207,7 +209,7 @@ async fn connect(settings: &AgentSettings) -> anyhow::Result<MemberClient> {
     let tls = match &settings.tls_directory {
         None => None,
         Some(dir) => Some(TlsFiles {
-            authority: std::fs::read(dir.join("ca.crt"))?,
+            ca: std::fs::read(dir.join("ca.crt"))?,
             certificate: std::fs::read(dir.join("tls.crt"))?,
             key: std::fs::read(dir.join("tls.key"))?,
         }),
@@ -228,7 +230,7 @@ async fn connect(settings: &AgentSettings) -> anyhow::Result<MemberClient> {
 /// Waits until the member responds, even with a rejection. CNI plugins take a while to apply policies to a new Pod.
 ///
 /// # Errors
-/// Returns the last [`CallError`] if the member is still unreachable after the timeout.
+/// Returns the last [`CallError`] if the member is still unreachable after the timeout. Fail the Job.
 pub async fn wait_until_reachable(client: &MemberClient) -> Result<(), CallError> {
     let started = tokio::time::Instant::now();
     loop {
@@ -243,7 +245,7 @@ pub async fn wait_until_reachable(client: &MemberClient) -> Result<(), CallError
 /// Streams a snapshot to a file. The server appends a checksum, which `metastoreutl` verifies later.
 ///
 /// # Errors
-/// Fails if the stream stalls, breaks or is empty, or if the file cannot be written.
+/// Fails if the stream stalls, breaks or is empty, or if the file cannot be written. Discard the file and retry.
 pub async fn download_snapshot(
     client: &MemberClient,
     path: &Path,
@@ -252,12 +254,12 @@ pub async fn download_snapshot(
     let mut stream = with_idle_timeout(idle_timeout, client.snapshot()).await??;
     let mut file = tokio::fs::File::create(path).await?;
     let mut is_empty = true;
-    while let Some(part) = with_idle_timeout(idle_timeout, stream.message())
+    while let Some(chunk) = with_idle_timeout(idle_timeout, stream.message())
         .await?
         .context("the snapshot stream was interrupted")?
     {
-        is_empty &= part.blob.is_empty();
-        file.write_all(&part.blob).await?;
+        is_empty &= chunk.blob.is_empty();
+        file.write_all(&chunk.blob).await?;
     }
     file.sync_all().await?;
     if is_empty {
@@ -266,7 +268,6 @@ pub async fn download_snapshot(
     Ok(())
 }
 
-/// Treats a stalled member as lost, so that the Job is retried against another member.
 async fn with_idle_timeout<T>(
     idle_timeout: Duration,
     response: impl Future<Output = T>,
@@ -307,9 +308,15 @@ async fn restore_and_compare(
     let started = Instant::now();
     let target = settings.scratch_directory.join("restored");
     let _ = std::fs::remove_dir_all(&target);
-    run_utility(&["snapshot", "restore", &text(file)?, "--data-dir", &text(&target)?])
-        .await
-        .context("failed to restore the artifact")?;
+    run_utility(&[
+        "snapshot",
+        "restore",
+        &path_string(file)?,
+        "--data-dir",
+        &path_string(&target)?,
+    ])
+    .await
+    .context("failed to restore the artifact")?;
     let restore_seconds = i64::try_from(started.elapsed().as_secs()).unwrap_or(i64::MAX);
     // etcdutl expects the database file, whereas metastoreutl expects the data directory.
     let etcd_db_file = target.join("member").join("snap").join("db");
@@ -319,9 +326,14 @@ async fn restore_and_compare(
         None => "restored; there was no hash of the live data to compare with".to_owned(),
         Some(expected) => {
             // Hash the restored data, not the snapshot file.
-            let output =
-                run_utility(&["hashkv", &text(data)?, "--rev", &revision, "--write-out=json"])
-                    .await?;
+            let output = run_utility(&[
+                "hashkv",
+                &path_string(data)?,
+                "--rev",
+                &revision,
+                "--write-out=json",
+            ])
+            .await?;
             compare(report, expected, &serde_json::from_str(&output)?)?
         }
     };
@@ -389,16 +401,16 @@ async fn restore(settings: &AgentSettings) -> anyhow::Result<String> {
         source.artifact = artifact;
     }
     let report = download(&source, &file).await?;
-    // This backup was selected automatically, and the store does not record whether it passed verification.
+    // This backup was selected automatically, and its manifest does not say whether it passed verification.
     if settings.latest_or_empty {
         let verified = restore_and_compare(settings, &file, &report).await;
         verified.with_context(|| format!("the latest backup, {}, is unusable", source.artifact))?;
     }
-    let cluster = format!("{}={}", settings.name, settings.peer_url);
+    let initial_cluster = format!("{}={}", settings.name, settings.peer_url);
     let bump = settings.bump_revision.max(settings.min_revision - report.revision);
     let bump_text = bump.to_string();
     let (file_text, partial_text, token) =
-        (text(&file)?, text(&partial)?, read("initial-cluster-token")?);
+        (path_string(&file)?, path_string(&partial)?, read("initial-cluster-token")?);
     let mut arguments = vec![
         "snapshot",
         "restore",
@@ -408,7 +420,7 @@ async fn restore(settings: &AgentSettings) -> anyhow::Result<String> {
         "--name",
         &settings.name,
         "--initial-cluster",
-        &cluster,
+        &initial_cluster,
         "--initial-cluster-token",
         &token,
         "--initial-advertise-peer-urls",
@@ -416,7 +428,7 @@ async fn restore(settings: &AgentSettings) -> anyhow::Result<String> {
     ];
     // Keep the backup's users, but give root this cluster's password, since the old one may be lost.
     let password_file = settings.scratch_directory.join("password");
-    let password_flag = format!("--root-password-file={}", text(&password_file)?);
+    let password_flag = format!("--root-password-file={}", path_string(&password_file)?);
     match std::env::var("METASTORE_ROOT_PASSWORD") {
         Ok(password) => {
             write_secret(&password_file, &password)?;
@@ -437,11 +449,11 @@ async fn restore(settings: &AgentSettings) -> anyhow::Result<String> {
     Ok(format!("restored revision {} of {}", report.revision, report.artifact))
 }
 
-/// Chooses the backup for `latestOrEmpty`. A cluster's own backups continue the data that it once restored from
-/// `source`, so they come first. `None` means that the cluster may start empty.
+/// Chooses the backup for `latestOrEmpty`. Backups in `own_directory` take precedence, because they include the writes
+/// made since the cluster was restored from `source`. `None` means that the cluster may start empty.
 ///
 /// # Errors
-/// Fails if the store is unreadable, or if it has a history archive but no backup.
+/// Fails if the backup store is unreadable, or has a history archive but no backup. Do not start an empty cluster.
 pub async fn bootstrap_artifact(
     store: &dyn ObjectStore,
     own_directory: &str,
@@ -452,7 +464,7 @@ pub async fn bootstrap_artifact(
             return Ok(Some(artifact));
         }
         let archive = StorePath::from(format!("{directory}/{}", names::HISTORY));
-        // Only timelines, which are directories, hold data. The archiver writes other files before the cluster exists.
+        // Only subdirectories (timelines) hold data. Top-level files may exist before the cluster has bootstrapped.
         if !store.list_with_delimiter(Some(&archive)).await?.common_prefixes.is_empty() {
             bail!(
                 "{directory} has a history archive but no backup: restore it with \
@@ -466,7 +478,7 @@ pub async fn bootstrap_artifact(
 /// Finds the newest complete backup under `<namespace>/<cluster>`, which has one directory per cluster ID.
 ///
 /// # Errors
-/// Fails if the store or a manifest is unreadable. Callers must not treat this as an empty store.
+/// Fails if the backup store or a manifest is unreadable. Callers must not treat this as an empty store.
 async fn latest_artifact(
     store: &dyn ObjectStore,
     directory: &str,
@@ -497,7 +509,7 @@ fn write_secret(path: &Path, text: &str) -> std::io::Result<()> {
     options.open(path)?.write_all(text.as_bytes())
 }
 
-fn text(path: &Path) -> anyhow::Result<String> {
+fn path_string(path: &Path) -> anyhow::Result<String> {
     let text = path.to_str().ok_or_else(|| anyhow!("{} is not valid UTF-8", path.display()))?;
     Ok(text.to_owned())
 }

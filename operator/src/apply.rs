@@ -18,14 +18,14 @@ use metastore_operator_resources::{Cluster, history_test_restore, string_map};
 
 use crate::context::Context;
 use crate::kubernetes::{
-    apply, children_of, delete, ignore_missing, is_ours, is_up_to_date, merge, merge_metadata,
-    secret_text, title,
+    apply, children_of, delete, display_name, ignore_missing, is_ours, is_up_to_date, merge,
+    merge_metadata, secret_text,
 };
 use crate::long_calls::Outcome;
 use crate::member_client::{CallError, MemberClient};
 use crate::observe::{
     ClusterView, DEFRAGMENTED_ANNOTATION, FINALIZER, desired_objects, missing_passwords,
-    obsolete_objects, obsolete_title,
+    obsolete_display_name, obsolete_objects,
 };
 use crate::random::random_text;
 use crate::{certificates, identity};
@@ -51,18 +51,18 @@ pub(crate) struct Applier<'a> {
 impl Applier<'_> {
     /// Executes the action. Returns `false` if it is still in progress; call again in a later reconciliation.
     pub(crate) async fn apply(&self, action: &Action) -> anyhow::Result<bool> {
-        let done = match action {
+        let result = match action {
             Action::Wait(_) => Ok(()),
             Action::CreateIdentity { seed } => self.create_identity(seed, None).await,
             Action::AdoptIdentity { cluster_id } => {
                 self.create_identity("", Some(*cluster_id)).await
             }
             Action::UpdateIdentity(change) => self.update_identity(change).await,
-            Action::ApplyStaticObjects => self.apply_static_objects().await,
+            Action::ApplySharedObjects => self.apply_shared_objects().await,
             Action::SignCertificates => self.sign_certificates().await,
             Action::CreateMember { name, start } => self.create_member(name, start).await,
-            Action::SetStart { name, start, member_id } => {
-                self.set_start(name, start, *member_id).await
+            Action::SetStartMode { name, start, member_id } => {
+                self.set_start_mode(name, start, *member_id).await
             }
             Action::Roll { name } => self.roll(name).await,
             Action::ForceNewCluster { name } => self.force_new_cluster(name).await,
@@ -74,7 +74,7 @@ impl Applier<'_> {
             Action::RetireClaim { name, deletes_claim } => {
                 self.retire_claim(name, *deletes_claim).await
             }
-            Action::GrowClaim { name, bytes } => self.grow_claim(name, *bytes).await,
+            Action::ExpandVolume { name, bytes } => self.expand_volume(name, *bytes).await,
             Action::AddLearner { peer_url, .. } => Ok(self.leader()?.add_learner(peer_url).await?),
             Action::Promote { id, .. } => Ok(self.leader()?.promote(*id).await?),
             Action::MoveLeader { from, to } => Ok(self.client_of(*from)?.move_leader(*to).await?),
@@ -94,10 +94,10 @@ impl Applier<'_> {
             Action::SetFinalizer { present } => self.set_finalizer(*present).await,
             Action::DeleteData => self.delete_data().await,
         };
-        done.map(|()| true)
+        result.map(|()| true)
     }
 
-    /// Starts or polls a [long-running call](crate::long_calls). `name` is unique per cluster. `None` while in flight.
+    /// Starts or polls the cluster's [long-running call](crate::long_calls) `name`. Returns `None` while in flight.
     async fn long_call(
         &self,
         name: &str,
@@ -141,7 +141,7 @@ impl Applier<'_> {
             .find(|(_, response)| response.leader_id == response.member_id)
             .or_else(|| responders().find(|(_, response)| !response.is_learner))
             .and_then(|(member, _)| self.observed.clients.get(&member.name))
-            .ok_or_else(|| anyhow!("no member responds"))
+            .ok_or_else(|| anyhow!("no member is responding"))
     }
 
     fn client_of(&self, id: u64) -> anyhow::Result<&MemberClient> {
@@ -151,12 +151,12 @@ impl Applier<'_> {
             .iter()
             .find(|member| member.probe.response().is_some_and(|response| response.member_id == id))
             .and_then(|member| self.observed.clients.get(&member.name))
-            .ok_or_else(|| anyhow!("the member {id:x} does not respond"))
+            .ok_or_else(|| anyhow!("the member {id:x} is not responding"))
     }
 
     async fn create_identity(&self, seed: &str, cluster_id: Option<u64>) -> anyhow::Result<()> {
         let restore = self.observed.restore.as_ref();
-        let restored = restore.map(|restore| restore.source.title());
+        let restored = restore.map(|restore| restore.source.display_name());
         let identity = Identity {
             // When adopting running members, we cannot know how they were bootstrapped.
             restored: cluster_id.is_none().then(|| restored.unwrap_or_default()),
@@ -171,12 +171,12 @@ impl Applier<'_> {
             data: Some(identity::data(&identity)),
             ..ConfigMap::default()
         };
-        // Create rather than apply: if it already exists, another operator has bootstrapped the cluster.
+        // Create rather than apply: if the ConfigMap exists, another operator has bootstrapped the cluster.
         self.api::<ConfigMap>().create(&PostParams::default(), &map).await?;
         Ok(())
     }
 
-    /// Updates the identity with optimistic concurrency control.
+    /// Updates the identity ConfigMap with optimistic concurrency control.
     async fn update_identity(&self, change: &IdentityChange) -> anyhow::Result<()> {
         let observed = &self.observed.observation;
         self.write_identity(|identity| change_identity(identity, change, observed, self.now))
@@ -185,7 +185,7 @@ impl Applier<'_> {
         if let IdentityChange::RestoreStarted(record) = change
             && let Some(task) = observed.tasks.iter().find(|task| task.name == record.task)
         {
-            self.end_test_restore(&task.uid).await?;
+            self.clean_up_test_restore(&task.uid).await?;
         }
         Ok(())
     }
@@ -210,10 +210,10 @@ impl Applier<'_> {
         certificates::write(&self.context.client, self.cluster, due, self.now).await
     }
 
-    async fn apply_static_objects(&self) -> anyhow::Result<()> {
+    async fn apply_shared_objects(&self) -> anyhow::Result<()> {
         let client = &self.context.client;
         // One failing object must not block the others.
-        let mut failure = self.sign_certificates().await.err();
+        let mut first_error = self.sign_certificates().await.err();
         let observed = &self.observed.observation;
         for (name, user, password) in
             missing_passwords(self.cluster, observed, &self.observed.passwords)
@@ -233,26 +233,27 @@ impl Applier<'_> {
             merge_metadata(&self.api::<StatefulSet>(), name, metadata).await?;
         }
         for object in desired_objects(self.context, self.cluster, observed) {
-            let title = title(&object);
-            if !observed.stale_objects.contains(&title) {
+            let display_name = display_name(&object);
+            if !observed.stale_objects.contains(&display_name) {
                 continue;
             }
             let error = match apply(client, &object).await {
                 Ok(written) if is_up_to_date(&serde_json::to_value(&written)?, &object) => continue,
-                // Report it, or we would silently rewrite the object in every reconciliation.
+                // Report the mismatch, or we would silently rewrite the object in every reconciliation.
                 Ok(_) => anyhow!("a mutating webhook is changing what the operator writes"),
                 Err(error) => error.into(),
             };
-            failure.get_or_insert(error.context(title));
+            first_error.get_or_insert(error.context(display_name));
         }
         for object in obsolete_objects(self.context, self.cluster, observed) {
-            if observed.stale_objects.contains(&obsolete_title(&object))
+            if observed.stale_objects.contains(&obsolete_display_name(&object))
                 && let Err(error) = delete(client, &object).await
             {
-                failure.get_or_insert(anyhow::Error::from(error).context(title(&object)));
+                first_error
+                    .get_or_insert(anyhow::Error::from(error).context(display_name(&object)));
             }
         }
-        failure.map_or(Ok(()), Err)
+        first_error.map_or(Ok(()), Err)
     }
 
     /// Stores a user's password unless the Secret already has one. Generates a password if none is given.
@@ -266,14 +267,14 @@ impl Applier<'_> {
         let secrets = self.api::<Secret>();
         if let Some(existing) = secrets.get_opt(name).await? {
             if secret_text(&existing, "password").is_none() {
-                let mut change = secret_patch("password", &password);
-                change.metadata.resource_version = existing.metadata.resource_version;
-                merge(&secrets, name, &change).await?;
+                let mut patch = secret_patch("password", &password);
+                patch.metadata.resource_version = existing.metadata.resource_version;
+                merge(&secrets, name, &patch).await?;
             }
             return Ok(());
         }
-        let texts = [("username", user.to_owned()), ("password", password)];
-        let secret = certificates::secret_object(self.cluster.retained_metadata(name), &texts);
+        let entries = [("username", user.to_owned()), ("password", password)];
+        let secret = certificates::secret_object(self.cluster.retained_metadata(name), &entries);
         // Create rather than apply, so that we don't overwrite a Secret created concurrently.
         secrets.create(&PostParams::default(), &secret).await?;
         Ok(())
@@ -351,9 +352,9 @@ impl Applier<'_> {
 
     /// Records root's current password, so that we can detect a change in its Secret.
     async fn record_root_password(&self, password: &str) -> anyhow::Result<()> {
-        let change = secret_patch(names::ROOT_PASSWORD_KEY, password);
+        let patch = secret_patch(names::ROOT_PASSWORD_KEY, password);
         let name = names::operator_secret(self.cluster.name);
-        merge(&self.api::<Secret>(), &name, &change).await?;
+        merge(&self.api::<Secret>(), &name, &patch).await?;
         Ok(())
     }
 
@@ -387,8 +388,8 @@ impl Applier<'_> {
         }
         let secrets = self.api::<Secret>();
         for name in [
-            names::authority_secret(self.cluster.name),
-            names::peer_authority_secret(self.cluster.name),
+            names::ca_secret(self.cluster.name),
+            names::peer_ca_secret(self.cluster.name),
             names::root_secret(self.cluster.name),
             names::operator_secret(self.cluster.name),
         ] {

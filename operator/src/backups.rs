@@ -98,14 +98,17 @@ async fn reconcile_task(
     if !context.leadership.is_held() {
         return Ok(Requeue::requeue(WAIT_INTERVAL));
     }
-    Ok(task_pass(&task, &context).await?)
+    Ok(reconcile_task_once(&task, &context).await?)
 }
 
-/// Reports why a task is pending, finishes a recreated task, and deletes an expired one.
+/// Updates the status of a task that is pending or was recreated after it ran. Deletes a finished task after its TTL.
 ///
 /// # Errors
 /// Fails if a Kubernetes API request fails. The controller retries.
-pub async fn task_pass(task: &MetaStoreTask, context: &Context) -> anyhow::Result<Requeue> {
+pub async fn reconcile_task_once(
+    task: &MetaStoreTask,
+    context: &Context,
+) -> anyhow::Result<Requeue> {
     let namespace = task.namespace().unwrap_or_default();
     let api: Api<MetaStoreTask> = Api::namespaced(context.client.clone(), &namespace);
     let clusters: Api<MetaStoreCluster> = Api::namespaced(context.client.clone(), &namespace);
@@ -123,7 +126,7 @@ pub async fn task_pass(task: &MetaStoreTask, context: &Context) -> anyhow::Resul
         }
         return Ok(Requeue::requeue(Duration::from_secs(60)));
     };
-    if task.spec.is_kept() {
+    if task.spec.is_exempt_from_ttl() {
         return Ok(Requeue::await_change());
     }
     let age = Timestamp::now().duration_since(finished.0).as_secs();
@@ -144,14 +147,17 @@ async fn reconcile_backup(
     if !context.leadership.is_held() {
         return Ok(Requeue::requeue(WAIT_INTERVAL));
     }
-    Ok(backup_pass(&backup, &context).await?)
+    Ok(reconcile_backup_once(&backup, &context).await?)
 }
 
 /// Observes a backup and takes the next step.
 ///
 /// # Errors
 /// Fails if a Kubernetes API request fails. The controller retries.
-pub async fn backup_pass(backup: &MetaStoreBackup, context: &Context) -> anyhow::Result<Requeue> {
+pub async fn reconcile_backup_once(
+    backup: &MetaStoreBackup,
+    context: &Context,
+) -> anyhow::Result<Requeue> {
     // Keep the artifact: deleting a namespace or the CRD deletes every backup object.
     if backup.metadata.deletion_timestamp.is_some() {
         return Ok(Requeue::await_change());
@@ -162,9 +168,9 @@ pub async fn backup_pass(backup: &MetaStoreBackup, context: &Context) -> anyhow:
     let clusters: Api<MetaStoreCluster> = Api::namespaced(context.client.clone(), &namespace);
     let outcome = backup.annotations().get(names::OUTCOME_ANNOTATION);
     let recreated = || recreated_backup_status(outcome?, &namespace);
-    // A new object carries the default status from the CRD.
-    let written = backup.status.clone().filter(|status| status.observed_generation != Some(-1));
-    let status = written.or_else(recreated).unwrap_or_default();
+    // Ignore the CRD's default status, which has an `observedGeneration` of -1.
+    let persisted = backup.status.clone().filter(|status| status.observed_generation != Some(-1));
+    let status = persisted.or_else(recreated).unwrap_or_default();
     let is_expired = backup.annotations().get(names::EXPIRED_ANNOTATION);
     let is_expired = is_expired.is_some_and(|value| value == "true");
     let awaited = awaited_job(&status, is_expired);
@@ -181,7 +187,7 @@ pub async fn backup_pass(backup: &MetaStoreBackup, context: &Context) -> anyhow:
         None => JobState::Missing,
     };
     let spec = match (&cluster, &job) {
-        // Use the effective spec: the latest one may be unable to run members or Jobs.
+        // Use the effective spec, since the latest one may have been rejected or rolled back.
         (Some(object), JobState::Missing) => {
             Some(observe_cluster(context, object, Timestamp::now()).await?.0.spec)
         }
@@ -190,7 +196,7 @@ pub async fn backup_pass(backup: &MetaStoreBackup, context: &Context) -> anyhow:
     let observed = BackupObservation {
         generation: backup.metadata.generation.unwrap_or(0),
         is_expired,
-        source: source(&backup.spec.cluster_ref.name, cluster.as_ref().zip(spec.as_ref())),
+        source: select_source(&backup.spec.cluster_ref.name, cluster.as_ref().zip(spec.as_ref())),
         job,
         status,
         name,
@@ -206,7 +212,7 @@ pub async fn backup_pass(backup: &MetaStoreBackup, context: &Context) -> anyhow:
             ignore_missing(api.delete(&observed.name, &parameters).await)?;
             None
         }
-        BackupAction::Start { purpose, artifact, member } => {
+        BackupAction::StartJob { purpose, artifact, member } => {
             let cluster_uid = cluster.as_ref().map(uid_of).unwrap_or_default();
             let cluster = spec.as_ref().map(|spec| Cluster {
                 name: &backup.spec.cluster_ref.name,
@@ -231,7 +237,7 @@ pub async fn backup_pass(backup: &MetaStoreBackup, context: &Context) -> anyhow:
                 pods: &pods,
                 platform: &context.platform,
             };
-            let artifact = RestoreSource::of_artifact(backup.spec.store.clone(), artifact);
+            let artifact = RestoreSource::from_artifact(backup.spec.store.clone(), artifact);
             let job = job_name(&observed.name, *purpose);
             let job = match (purpose, &cluster) {
                 (JobPurpose::Backup, Some(cluster)) => {
@@ -271,7 +277,7 @@ fn job_name(backup: &str, purpose: JobPurpose) -> String {
 }
 
 /// Picks the member to back up.
-fn source(
+fn select_source(
     name: &str,
     cluster: Option<(&MetaStoreCluster, &ClusterSpec)>,
 ) -> Result<BackupSource, (&'static str, String)> {
@@ -304,14 +310,14 @@ async fn reconcile_schedule(
     if !context.leadership.is_held() {
         return Ok(Requeue::requeue(WAIT_INTERVAL));
     }
-    Ok(schedule_pass(&schedule, &context).await?)
+    Ok(reconcile_schedule_once(&schedule, &context).await?)
 }
 
 /// Observes a schedule, creates a backup if one is due, and expires old ones.
 ///
 /// # Errors
 /// Fails if a Kubernetes API request fails. The controller retries.
-pub async fn schedule_pass(
+pub async fn reconcile_schedule_once(
     schedule: &MetaStoreBackupSchedule,
     context: &Context,
 ) -> anyhow::Result<Requeue> {
@@ -409,7 +415,7 @@ fn scheduled_backup(backup: &MetaStoreBackup) -> ScheduledBackup {
             name: backup.name_any(),
             taken_at: taken_at.or(created_at).unwrap_or(Timestamp::UNIX_EPOCH),
             is_complete: is_stored && !has_condition(conditions::VERIFIED, "False"),
-            is_unconfirmed: is_stored && has_condition(conditions::VERIFIED, "False"),
+            has_failed_verification: is_stored && has_condition(conditions::VERIFIED, "False"),
             is_verified: has_condition(conditions::VERIFIED, "True"),
             cluster_id: status.cluster_id.clone().unwrap_or_default(),
         },

@@ -26,13 +26,12 @@ use x509_parser::time::ASN1Time;
 use crate::kubernetes::{is_ours, patch_with_deletions, secret_text};
 use crate::member_client::TlsFiles;
 
-/// Validity of the CA: longer than any cluster runs without an upgrade.
 const CA_VALIDITY_DAYS: i64 = 3650;
-/// Rotate the CA this long before it expires, which exceeds the lifetime of any certificate that it signs.
+/// Rotate the CA this long before it expires, so that its leaf certificates expire first.
 const CA_RENEW_BEFORE: Duration = Duration::from_secs(365 * 86400);
 /// Delay between the steps of a CA rotation, if the spec has no valid value.
 const ROTATION_DELAY: Duration = Duration::from_secs(86400);
-/// Delay between the steps if only members are affected. Kubelets sync a changed Secret within two minutes.
+/// Delay between CA rotation steps if only members are affected. Kubelets sync a changed Secret within two minutes.
 const PEER_ROTATION_DELAY: Duration = Duration::from_secs(600);
 /// Annotation that cert-manager sets on its Secrets.
 const CERT_MANAGER_ANNOTATION: &str = "cert-manager.io/certificate-name";
@@ -49,42 +48,39 @@ pub struct Leaf {
     pub secret: String,
     /// Subject alternative names. Empty for client certificates.
     pub dns_names: Vec<String>,
-    /// Whether it is also valid for server authentication.
+    /// Whether the certificate is also valid for server authentication.
     pub is_server: bool,
-    /// The Secret of the built-in CA that signs it. `None` if cert-manager or the user provides the certificate.
-    pub authority: Option<String>,
+    /// The Secret of the built-in CA that signs the certificate. `None` if cert-manager or the user provides it.
+    pub ca: Option<String>,
 }
 
 impl Leaf {
-    /// Whether the certificate must be issued: it is missing, is not valid from `now` to `renewed_until`, lacks a
-    /// name, or was signed by another CA. If the CA is lost, its certificates stay in use until they are due for
-    /// renewal.
+    /// Whether the certificate must be issued: it is missing, is not valid from `now` to `renewal_horizon`, lacks a
+    /// required SAN, or was signed by another CA. Losing the CA's Secret does not by itself make a certificate due.
     pub fn is_due(
         &self,
         secret: Option<&Secret>,
-        authority: Option<&CertificateAuthority>,
+        ca: Option<&CertificateAuthority>,
         now: Timestamp,
-        renewed_until: Timestamp,
+        renewal_horizon: Timestamp,
     ) -> bool {
         let Some((secret, issued)) =
             secret.and_then(|secret| Some((secret, IssuedCertificate::read(secret)?)))
         else {
             return true;
         };
-        let has_name = |name: &String| issued.names.contains(&normalize_name(name));
-        let is_valid = issued.not_before <= now && issued.not_after >= renewed_until;
-        let needs_renewal = !is_valid || !self.dns_names.iter().all(has_name);
-        match authority {
-            Some(authority) => {
-                !authority.has_signed(secret) || (needs_renewal && authority.may_sign())
-            }
+        let has_san = |name: &String| issued.names.contains(&normalize_name(name));
+        let is_valid = issued.not_before <= now && issued.not_after >= renewal_horizon;
+        let needs_renewal = !is_valid || !self.dns_names.iter().all(has_san);
+        match ca {
+            Some(ca) => !ca.has_signed(secret) || (needs_renewal && ca.may_sign()),
             None => needs_renewal || secret.annotations().contains_key(CERT_MANAGER_ANNOTATION),
         }
     }
 }
 
 /// Settings of the built-in CA. `None` if it only signs peer certificates.
-fn authority_spec<'a>(cluster: &Cluster<'a>) -> Option<&'a OperatorCa> {
+fn ca_spec<'a>(cluster: &Cluster<'a>) -> Option<&'a OperatorCa> {
     let issuer = cluster.spec.tls.issuer.as_ref()?;
     issuer.operator_ca.as_ref()
 }
@@ -92,32 +88,27 @@ fn authority_spec<'a>(cluster: &Cluster<'a>) -> Option<&'a OperatorCa> {
 fn leaves(cluster: &Cluster<'_>) -> Vec<Leaf> {
     let secrets = cluster.tls_secrets();
     let issuer = cluster.spec.tls.issuer.as_ref();
-    let authority = authority_spec(cluster).map(|_| names::authority_secret(cluster.name));
+    let ca = ca_spec(cluster).map(|_| names::ca_secret(cluster.name));
     let mut leaves = Vec::new();
     if cluster.spec.tls.client.mode.is_encrypted() {
         leaves.push(Leaf {
             secret: secrets.server,
             dns_names: server_names(cluster),
             is_server: true,
-            authority: authority.clone(),
+            ca: ca.clone(),
         });
-        leaves.push(Leaf {
-            secret: secrets.client,
-            dns_names: Vec::new(),
-            is_server: false,
-            authority,
-        });
+        leaves.push(Leaf { secret: secrets.client, dns_names: Vec::new(), is_server: false, ca });
     }
     if cluster.spec.tls.peer.mode.is_encrypted() {
         leaves.push(Leaf {
             secret: secrets.peer,
             dns_names: peer_names(cluster),
             is_server: true,
-            // Peers get their own CA: a cert-manager issuer could sign a member's name for any namespace, and peer
-            // traffic must keep working whatever happens to the issuer.
-            authority: issuer
+            // Peers get their own CA: a cert-manager issuer could let other namespaces obtain a certificate for a
+            // member's host name, and peer traffic must not depend on the issuer's availability.
+            ca: issuer
                 .is_none_or(|issuer| issuer.secrets.is_none())
-                .then(|| names::peer_authority_secret(cluster.name)),
+                .then(|| names::peer_ca_secret(cluster.name)),
         });
     }
     leaves
@@ -132,27 +123,27 @@ pub(crate) async fn observe(
     let mut observed =
         CertificatesObservation { is_ready: true, ..CertificatesObservation::default() };
     let api: Api<Secret> = Api::namespaced(client.clone(), cluster.namespace);
-    let renewed_until = now.checked_add(signed(renew_before(cluster)));
-    let renewed_until = renewed_until.unwrap_or(Timestamp::MAX);
+    let renewal_horizon = now.checked_add(to_signed(renew_before(cluster)));
+    let renewal_horizon = renewal_horizon.unwrap_or(Timestamp::MAX);
     let leaves = leaves(cluster);
-    let mut authorities = BTreeMap::new();
-    for name in authority_names(&leaves) {
+    let mut cas = BTreeMap::new();
+    for name in ca_secret_names(&leaves) {
         let secret = api.get_opt(name).await?;
-        let authority = secret.and_then(|secret| CertificateAuthority::read(&secret).ok());
-        authorities.extend(authority.map(|authority| (name, authority)));
+        let ca = secret.and_then(|secret| CertificateAuthority::read(&secret).ok());
+        cas.extend(ca.map(|ca| (name, ca)));
     }
     for leaf in &leaves {
         observed.is_enabled = true;
         let secret = api.get_opt(&leaf.secret).await?;
-        if let Some(authority) = &leaf.authority {
+        if let Some(ca) = &leaf.ca {
             if secret.as_ref().is_some_and(|s| is_foreign(s, cluster)) {
                 observed.is_ready = false;
                 let problem = format!("the Secret {} was not created by the operator", leaf.secret);
                 observed.problem = Some((reasons::NAME_CONFLICT.to_owned(), problem));
                 continue;
             }
-            let authority = authorities.get(authority);
-            if leaf.is_due(secret.as_ref(), authority, now, renewed_until) {
+            let ca = cas.get(ca);
+            if leaf.is_due(secret.as_ref(), ca, now, renewal_horizon) {
                 observed.due.push(leaf.secret.clone());
             }
         }
@@ -165,7 +156,7 @@ pub(crate) async fn observe(
             }
             None => {
                 observed.is_ready = false;
-                if leaf.authority.is_none() {
+                if leaf.ca.is_none() {
                     let problem = format!(
                         "the Secret {} does not hold tls.crt, tls.key and ca.crt for {}",
                         leaf.secret,
@@ -178,27 +169,26 @@ pub(crate) async fn observe(
     }
     // Advance a CA rotation only after all certificates have caught up with the previous step.
     if observed.due.is_empty() {
-        authorities.retain(|_, authority| authority.next_step(cluster, now).is_some());
-        observed.due.extend(authorities.into_keys().cloned());
+        cas.retain(|_, ca| ca.next_step(cluster, now).is_some());
+        observed.due.extend(cas.into_keys().cloned());
     }
     Ok(observed)
 }
 
 /// Returns the Secret names of the built-in CAs that sign these certificates.
-fn authority_names(leaves: &[Leaf]) -> BTreeSet<&String> {
-    let names = leaves.iter().filter_map(|leaf| leaf.authority.as_ref());
+fn ca_secret_names(leaves: &[Leaf]) -> BTreeSet<&String> {
+    let names = leaves.iter().filter_map(|leaf| leaf.ca.as_ref());
     names.collect()
 }
 
-/// Whether someone else owns the Secret. We adopt cert-manager's Secrets once the spec drops its issuer.
+/// Whether the Secret has another owner. cert-manager's Secrets are adopted when the spec switches to the built-in CA.
 fn is_foreign(secret: &Secret, cluster: &Cluster<'_>) -> bool {
     secret.data.as_ref().is_some_and(|data| !data.is_empty())
         && !is_ours(secret, cluster.name)
         && !secret.annotations().contains_key(CERT_MANAGER_ANNOTATION)
 }
 
-/// How long certificates are valid.
-fn duration(cluster: &Cluster<'_>) -> Duration {
+fn leaf_lifetime(cluster: &Cluster<'_>) -> Duration {
     let tls = &cluster.spec.tls;
     tls.duration.or(Duration::from_secs(90 * 86400))
 }
@@ -208,10 +198,10 @@ fn duration(cluster: &Cluster<'_>) -> Duration {
 pub fn renew_before(cluster: &Cluster<'_>) -> Duration {
     let tls = &cluster.spec.tls;
     let desired = tls.renew_before.or(Duration::from_secs(30 * 86400));
-    desired.min(duration(cluster) / 3 * 2)
+    desired.min(leaf_lifetime(cluster) / 3 * 2)
 }
 
-fn signed(duration: Duration) -> jiff::SignedDuration {
+fn to_signed(duration: Duration) -> jiff::SignedDuration {
     jiff::SignedDuration::try_from(duration).unwrap_or(jiff::SignedDuration::MAX)
 }
 
@@ -219,7 +209,7 @@ fn signed(duration: Duration) -> jiff::SignedDuration {
 struct IssuedCertificate {
     not_before: Timestamp,
     not_after: Timestamp,
-    /// Host names and IP addresses for which it is valid.
+    /// Subject alternative names (SANs): host names and IP addresses.
     names: Vec<String>,
 }
 
@@ -229,17 +219,17 @@ impl IssuedCertificate {
         let data = secret.data.as_ref()?;
         let certificate = &data.get("tls.crt")?.0;
         data.get("tls.key").filter(|key| !key.0.is_empty())?;
-        data.get("ca.crt").filter(|authority| !authority.0.is_empty())?;
+        data.get("ca.crt").filter(|ca| !ca.0.is_empty())?;
         let (_, pem) = x509_parser::pem::parse_x509_pem(certificate).ok()?;
         let parsed = pem.parse_x509().ok()?;
         let names = parsed.subject_alternative_name().ok()?;
         let names = names.iter().flat_map(|names| &names.value.general_names);
         let (not_before, not_after) = validity(&parsed)?;
-        Some(Self { not_before, not_after, names: names.filter_map(name_of).collect() })
+        Some(Self { not_before, not_after, names: names.filter_map(san_text).collect() })
     }
 }
 
-fn name_of(name: &GeneralName<'_>) -> Option<String> {
+fn san_text(name: &GeneralName<'_>) -> Option<String> {
     match name {
         GeneralName::DNSName(name) => Some((*name).to_owned()),
         GeneralName::IPAddress(bytes) => <[u8; 4]>::try_from(*bytes)
@@ -264,49 +254,49 @@ pub(crate) async fn write(
     now: Timestamp,
 ) -> anyhow::Result<()> {
     let leaves = leaves(cluster);
-    for name in authority_names(&leaves) {
-        let signed = leaves.iter().filter(|leaf| leaf.authority.as_ref() == Some(name));
+    for name in ca_secret_names(&leaves) {
+        let signed = leaves.iter().filter(|leaf| leaf.ca.as_ref() == Some(name));
         let signed: Vec<_> = signed.collect();
         if stale.contains(name) || signed.iter().any(|leaf| stale.contains(&leaf.secret)) {
-            write_signed(client, cluster, name, &signed, stale, now).await?;
+            reconcile_ca(client, cluster, name, &signed, stale, now).await?;
         }
     }
     Ok(())
 }
 
 /// Creates or rotates one CA as needed, and reissues the stale certificates that it signs.
-async fn write_signed(
+async fn reconcile_ca(
     client: &Client,
     cluster: &Cluster<'_>,
-    authority_name: &str,
+    ca_name: &str,
     leaves: &[&Leaf],
     stale: &[String],
     now: Timestamp,
 ) -> anyhow::Result<()> {
     let api: Api<Secret> = Api::namespaced(client.clone(), cluster.namespace);
-    let (secret, authority) = authority(&api, cluster, authority_name, leaves, now).await?;
-    if stale.iter().any(|name| name == authority_name) {
-        if let Some(step) = authority.next_step(cluster, now) {
+    let (secret, ca) = load_or_create_ca(&api, cluster, ca_name, leaves, now).await?;
+    if stale.iter().any(|name| name == ca_name) {
+        if let Some(step) = ca.next_step(cluster, now) {
             tracing::info!(
-                secret = authority_name,
+                secret = ca_name,
                 namespace = cluster.namespace,
                 ?step,
                 "rotating the CA"
             );
-            let after = authority.after(step, cluster)?;
-            let change = after.change(secret.metadata.resource_version.as_deref(), cluster, now);
-            crate::kubernetes::merge(&api, authority_name, &change).await?;
+            let after = ca.after(step, cluster)?;
+            let patch = after.patch(secret.metadata.resource_version.as_deref(), cluster, now);
+            crate::kubernetes::merge(&api, ca_name, &patch).await?;
         }
         return Ok(());
     }
-    let issuer = authority.issuer()?;
-    let duration = duration(cluster);
+    let issuer = ca.issuer()?;
+    let duration = leaf_lifetime(cluster);
     for leaf in leaves {
         if !stale.contains(&leaf.secret) {
             continue;
         }
         let existing = api.get_opt(&leaf.secret).await?;
-        let issued = existing.as_ref().filter(|_| !authority.may_sign());
+        let issued = existing.as_ref().filter(|_| !ca.may_sign());
         let issued = issued.and_then(|existing| {
             Some((secret_text(existing, "tls.crt")?, secret_text(existing, "tls.key")?))
         });
@@ -316,7 +306,7 @@ async fn write_signed(
         };
         let mut secret = secret_object(
             cluster.metadata(&leaf.secret),
-            &[("tls.crt", certificate), ("tls.key", key), ("ca.crt", authority.trusted())],
+            &[("tls.crt", certificate), ("tls.key", key), ("ca.crt", ca.trust_bundle())],
         );
         // The type of a Secret is immutable, and cert-manager uses a different one.
         if let Some(kind) = existing.and_then(|existing| existing.type_) {
@@ -329,8 +319,8 @@ async fn write_signed(
 }
 
 /// Builds an opaque Secret from string values.
-pub fn secret_object(metadata: ObjectMeta, texts: &[(&str, String)]) -> Secret {
-    let data: BTreeMap<_, _> = texts
+pub fn secret_object(metadata: ObjectMeta, entries: &[(&str, String)]) -> Secret {
+    let data: BTreeMap<_, _> = entries
         .iter()
         .map(|(key, text)| ((*key).to_owned(), ByteString(text.as_bytes().to_vec())))
         .collect();
@@ -339,41 +329,41 @@ pub fn secret_object(metadata: ObjectMeta, texts: &[(&str, String)]) -> Secret {
 
 /// Loads the CA for these certificates, or creates it. If another replica wins the race, creation fails and we use
 /// that replica's CA next time.
-async fn authority(
+async fn load_or_create_ca(
     api: &Api<Secret>,
     cluster: &Cluster<'_>,
     name: &str,
     leaves: &[&Leaf],
     now: Timestamp,
 ) -> anyhow::Result<(Secret, CertificateAuthority)> {
-    let trusted = current_trust_bundle(api, leaves).await?;
+    let trust_bundle = current_trust_bundle(api, leaves).await?;
     let secret = match api.get_opt(name).await? {
         Some(secret) => {
             let existing = CertificateAuthority::read(&secret)?;
-            let Some(after) = existing.rotate_if_displaced(trusted, cluster)? else {
+            let Some(after) = existing.rotate_if_displaced(trust_bundle, cluster)? else {
                 return Ok((secret, existing));
             };
-            let change = after.change(secret.metadata.resource_version.as_deref(), cluster, now);
-            crate::kubernetes::merge(api, name, &change).await?
+            let patch = after.patch(secret.metadata.resource_version.as_deref(), cluster, now);
+            crate::kubernetes::merge(api, name, &patch).await?
         }
         None => {
             let (certificate, key) = new_ca(cluster)?;
-            let texts = match trusted {
+            let entries = match trust_bundle {
                 None => vec![("ca.crt", certificate), ("ca.key", key)],
                 // As in any rotation, members must trust the new CA before it signs.
-                Some(before) => {
-                    vec![("ca.crt", before), ("next.crt", certificate), ("next.key", key)]
+                Some(bundle) => {
+                    vec![("ca.crt", bundle), ("next.crt", certificate), ("next.key", key)]
                 }
             };
             let mut metadata = cluster.retained_metadata(name);
             annotate(&mut metadata, ROTATION_ANNOTATION, &desired_rotation(cluster).to_string());
             annotate(&mut metadata, STEP_ANNOTATION, &now.to_string());
-            let secret = secret_object(metadata, &texts);
+            let secret = secret_object(metadata, &entries);
             api.create(&PostParams::default(), &secret).await?
         }
     };
-    let authority = CertificateAuthority::read(&secret)?;
-    Ok((secret, authority))
+    let ca = CertificateAuthority::read(&secret)?;
+    Ok((secret, ca))
 }
 
 /// Returns the CA bundle currently stored with these certificates, which may come from our CA, from cert-manager, or
@@ -381,15 +371,15 @@ async fn authority(
 async fn current_trust_bundle(api: &Api<Secret>, leaves: &[&Leaf]) -> kube::Result<Option<String>> {
     for leaf in leaves {
         let secret = api.get_opt(&leaf.secret).await?;
-        if let Some(trusted) = secret.and_then(|secret| secret_text(&secret, "ca.crt")) {
-            return Ok(Some(format!("{}\n", trusted.trim_end())));
+        if let Some(trust_bundle) = secret.and_then(|secret| secret_text(&secret, "ca.crt")) {
+            return Ok(Some(format!("{}\n", trust_bundle.trim_end())));
         }
     }
     Ok(None)
 }
 
 fn desired_rotation(cluster: &Cluster<'_>) -> i64 {
-    authority_spec(cluster).map_or(0, |spec| spec.rotation)
+    ca_spec(cluster).map_or(0, |spec| spec.rotation)
 }
 
 /// A cluster's built-in CA, as stored in its Secret. It is rotated in steps, so that clients and members trust each
@@ -416,14 +406,14 @@ pub enum RotationStep {
     /// Start signing with the new CA.
     Switch,
     /// Remove the old CA from the trust bundle.
-    Forget,
+    Retire,
 }
 
 impl CertificateAuthority {
     /// Reads the CA from its Secret.
     ///
     /// # Errors
-    /// Fails if `ca.crt` is missing, or if there is neither a `ca.key` nor a next CA.
+    /// Fails if `ca.crt` is missing, or if there is neither a `ca.key` nor a next CA. Restore or delete the Secret.
     pub fn read(secret: &Secret) -> anyhow::Result<Self> {
         let text = |key: &str| secret_text(secret, key);
         let required =
@@ -446,8 +436,8 @@ impl CertificateAuthority {
         })
     }
 
-    /// Builds the Secret's patch, conditional on the version that was read: concurrent steps would lose a CA.
-    pub fn change(
+    /// Builds a patch conditional on `read_version`, so that concurrent rotation steps cannot overwrite a CA key.
+    pub fn patch(
         &self,
         read_version: Option<&str>,
         cluster: &Cluster<'_>,
@@ -462,32 +452,33 @@ impl CertificateAuthority {
             ..Default::default()
         };
         let (certificate, key) = self.current.clone();
-        let mut texts = vec![("ca.crt", certificate), ("ca.key", key)];
+        let mut entries = vec![("ca.crt", certificate), ("ca.key", key)];
         if let Some((certificate, key)) = self.next.clone() {
-            texts.extend([("next.crt", certificate), ("next.key", key)]);
+            entries.extend([("next.crt", certificate), ("next.key", key)]);
         }
-        texts.extend(self.previous.clone().map(|certificate| ("previous.crt", certificate)));
+        entries.extend(self.previous.clone().map(|certificate| ("previous.crt", certificate)));
         let optional = ["next.crt", "next.key", "previous.crt"].map(|key| (key, String::new()));
         // The type of a Secret is immutable, so the patch leaves it out.
-        let secret = |metadata, texts| Secret { type_: None, ..secret_object(metadata, texts) };
-        patch_with_deletions(&secret(metadata, &texts), &secret(ObjectMeta::default(), &optional))
+        let secret = |metadata, entries| Secret { type_: None, ..secret_object(metadata, entries) };
+        patch_with_deletions(&secret(metadata, &entries), &secret(ObjectMeta::default(), &optional))
     }
 
     /// The next step of the rotation, if one is due.
     pub fn next_step(&self, cluster: &Cluster<'_>, now: Timestamp) -> Option<RotationStep> {
-        let pause = match authority_spec(cluster) {
+        let pause = match ca_spec(cluster) {
             Some(spec) if self.may_sign() => spec.rotation_pause.or(ROTATION_DELAY),
             _ => PEER_ROTATION_DELAY,
         };
-        let pause = signed(pause);
+        let pause = to_signed(pause);
         let is_delay_over = self.step_at.is_none_or(|step_at| now.duration_since(step_at) >= pause);
         match (&self.next, &self.previous) {
             (Some(_), _) => is_delay_over.then_some(RotationStep::Switch),
-            (None, Some(_)) => is_delay_over.then_some(RotationStep::Forget),
+            (None, Some(_)) => is_delay_over.then_some(RotationStep::Retire),
             (None, None) => {
                 let needs_renewal =
-                    authority_validity(&self.current.0).is_some_and(|(not_before, not_after)| {
-                        not_before > now || not_after.duration_since(now) < signed(CA_RENEW_BEFORE)
+                    ca_validity(&self.current.0).is_some_and(|(not_before, not_after)| {
+                        not_before > now
+                            || not_after.duration_since(now) < to_signed(CA_RENEW_BEFORE)
                     });
                 let is_requested = desired_rotation(cluster) > self.rotation;
                 (needs_renewal || is_requested).then_some(RotationStep::Introduce)
@@ -498,7 +489,7 @@ impl CertificateAuthority {
     /// Returns the state of the CA after a rotation step.
     ///
     /// # Errors
-    /// Fails if a new key or certificate cannot be generated.
+    /// Fails if a new key or certificate cannot be generated. Retry in the next reconciliation.
     pub fn after(&self, step: RotationStep, cluster: &Cluster<'_>) -> anyhow::Result<Self> {
         let mut after = self.clone();
         match step {
@@ -509,7 +500,7 @@ impl CertificateAuthority {
                     after.previous = Some(old.0);
                 }
             }
-            RotationStep::Forget => after.previous = None,
+            RotationStep::Retire => after.previous = None,
         }
         Ok(after)
     }
@@ -517,18 +508,20 @@ impl CertificateAuthority {
     /// Starts a rotation to a new CA if another issuer has displaced this one. `None` if this CA is still trusted.
     ///
     /// # Errors
-    /// Fails if a new key or certificate cannot be generated.
+    /// Fails if a new key or certificate cannot be generated. Retry in the next reconciliation.
     pub fn rotate_if_displaced(
         &self,
-        trusted: Option<String>,
+        trust_bundle: Option<String>,
         cluster: &Cluster<'_>,
     ) -> anyhow::Result<Option<Self>> {
         let current_certificate = self.current.0.trim_end();
-        let Some(trusted) = trusted.filter(|trusted| !trusted.contains(current_certificate)) else {
+        let Some(trust_bundle) =
+            trust_bundle.filter(|trust_bundle| !trust_bundle.contains(current_certificate))
+        else {
             return Ok(None);
         };
         Ok(Some(Self {
-            current: (trusted, String::new()),
+            current: (trust_bundle, String::new()),
             next: Some(new_ca(cluster)?),
             previous: None,
             ..self.clone()
@@ -536,13 +529,13 @@ impl CertificateAuthority {
     }
 
     /// Returns the trust bundle: the current, next and previous CA certificates.
-    pub fn trusted(&self) -> String {
+    pub fn trust_bundle(&self) -> String {
         let next = self.next.as_ref().map(|(certificate, _)| certificate);
         let all = [Some(&self.current.0), next, self.previous.as_ref()];
         all.into_iter().flatten().map(String::as_str).collect()
     }
 
-    /// Whether this CA may reissue existing certificates. If not, it only issues missing ones.
+    /// Whether the operator has the current CA's key. If not, it only issues missing certificates, using the next CA.
     pub fn may_sign(&self) -> bool {
         !self.current.1.is_empty()
     }
@@ -550,7 +543,7 @@ impl CertificateAuthority {
     /// Returns the issuer that signs leaf certificates.
     ///
     /// # Errors
-    /// Fails if the CA's certificate or key is not valid PEM.
+    /// Fails if the CA's certificate or key is not valid PEM. Restore or delete its Secret.
     pub fn issuer(&self) -> anyhow::Result<Issuer<'static, KeyPair>> {
         let next = self.next.as_ref().filter(|_| !self.may_sign());
         let (certificate, key) = next.unwrap_or(&self.current);
@@ -563,20 +556,19 @@ impl CertificateAuthority {
             return false;
         };
         let file = |key: &str| data.get(key).map(|value| value.0.as_slice());
-        let signer = file("tls.crt").and_then(|certificate| key_ids(certificate)?.signer);
+        let authority_key_id =
+            file("tls.crt").and_then(|certificate| key_ids(certificate)?.authority_key_id);
         let subject_key_id = key_ids(self.current.0.as_bytes()).and_then(|ids| ids.subject_key_id);
-        let is_signer = !self.may_sign() || (subject_key_id.is_some() && signer == subject_key_id);
-        is_signer && file("ca.crt") == Some(self.trusted().as_bytes())
+        let is_signer =
+            !self.may_sign() || (subject_key_id.is_some() && authority_key_id == subject_key_id);
+        is_signer && file("ca.crt") == Some(self.trust_bundle().as_bytes())
     }
 }
 
-/// The key identifiers of a certificate, if present.
 #[derive(Default)]
 struct KeyIds {
-    /// Subject key identifier.
     subject_key_id: Option<Vec<u8>>,
-    /// Authority key identifier.
-    signer: Option<Vec<u8>>,
+    authority_key_id: Option<Vec<u8>>,
 }
 
 fn key_ids(certificate: &[u8]) -> Option<KeyIds> {
@@ -588,7 +580,7 @@ fn key_ids(certificate: &[u8]) -> Option<KeyIds> {
         match extension.parsed_extension() {
             ParsedExtension::SubjectKeyIdentifier(id) => ids.subject_key_id = Some(id.0.to_vec()),
             ParsedExtension::AuthorityKeyIdentifier(id) => {
-                ids.signer = id.key_identifier.as_ref().map(|id| id.0.to_vec());
+                ids.authority_key_id = id.key_identifier.as_ref().map(|id| id.0.to_vec());
             }
             _ => {}
         }
@@ -596,7 +588,7 @@ fn key_ids(certificate: &[u8]) -> Option<KeyIds> {
     Some(ids)
 }
 
-fn authority_validity(certificate: &str) -> Option<(Timestamp, Timestamp)> {
+fn ca_validity(certificate: &str) -> Option<(Timestamp, Timestamp)> {
     let (_, pem) = x509_parser::pem::parse_x509_pem(certificate.as_bytes()).ok()?;
     validity(&pem.parse_x509().ok()?)
 }
@@ -611,7 +603,7 @@ fn validity(certificate: &X509Certificate<'_>) -> Option<(Timestamp, Timestamp)>
 /// Generates a self-signed CA certificate and its key.
 ///
 /// # Errors
-/// Fails if key generation or signing fails.
+/// Fails if key generation or signing fails. Retry in the next reconciliation.
 pub fn new_ca(cluster: &Cluster<'_>) -> anyhow::Result<(String, String)> {
     let mut parameters = CertificateParams::new(Vec::<String>::new())?;
     parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -634,7 +626,7 @@ pub fn new_ca(cluster: &Cluster<'_>) -> anyhow::Result<(String, String)> {
 /// Issues a leaf certificate and returns it with its key.
 ///
 /// # Errors
-/// Fails if a name is invalid, or if key generation or signing fails.
+/// Fails if a name is invalid (fix the spec), or if key generation or signing fails (retry).
 pub fn sign(
     leaf: &Leaf,
     issuer: &Issuer<'static, KeyPair>,
@@ -675,9 +667,5 @@ pub(crate) async fn client_files(
     };
     let data = secret.data.unwrap_or_default();
     let file = |key: &str| data.get(key).map(|value| value.0.clone()).unwrap_or_default();
-    Ok(Some(TlsFiles {
-        authority: file("ca.crt"),
-        certificate: file("tls.crt"),
-        key: file("tls.key"),
-    }))
+    Ok(Some(TlsFiles { ca: file("ca.crt"), certificate: file("tls.crt"), key: file("tls.key") }))
 }

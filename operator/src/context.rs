@@ -30,7 +30,7 @@ pub struct Context {
     pub(crate) telemetry: Arc<Telemetry>,
     pub(crate) recorder: Recorder,
     pub(crate) backoff: Mutex<Backoff>,
-    /// The UID of the object that each name's state belongs to.
+    /// The last observed UID of each cluster, to detect that it was recreated under the same name.
     pub(crate) uids: Mutex<BTreeMap<ClusterName, String>>,
     /// Cache of the Kubernetes nodes.
     pub nodes: Nodes,
@@ -65,12 +65,10 @@ impl Context {
     }
 }
 
-/// The error of a failed reconciliation.
 #[derive(Debug, thiserror::Error)]
 #[error("{0:#}")]
 pub(crate) struct ReconcileError(#[from] anyhow::Error);
 
-/// Logs the error and requeues the object.
 pub(crate) fn error_policy<K>(object: Arc<K>, error: &ReconcileError, _: Arc<Context>) -> Requeue
 where
     K: Resource,

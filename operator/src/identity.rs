@@ -49,8 +49,7 @@ fn parse<T: DeserializeOwned>(data: &BTreeMap<String, String>, key: &str) -> Opt
     serde_json::from_str(data.get(key)?).ok()
 }
 
-/// Serializes a value as JSON. Returns `None` for the default value, which is not stored.
-fn json<T: Default + PartialEq + Serialize>(value: &T) -> Option<String> {
+fn json_unless_default<T: Default + PartialEq + Serialize>(value: &T) -> Option<String> {
     serde_json::to_string(value).ok().filter(|_| *value != T::default())
 }
 
@@ -86,22 +85,22 @@ pub fn data(identity: &Identity) -> BTreeMap<String, String> {
         ("clusterID", cluster_id.map(|id| format!("{id:x}"))),
         ("pending", pending.clone()),
         ("replacing", replacing.clone()),
-        ("relocating", json(is_relocating)),
-        ("relocationAbandoned", json(relocation_abandoned)),
+        ("relocating", json_unless_default(is_relocating)),
+        ("relocationAbandoned", json_unless_default(relocation_abandoned)),
         ("recovering", recovering.clone()),
         ("reclaimStarted", reclaim_started.map(|time| time.to_string())),
-        ("fullPercent", json(full_percent)),
-        ("compactedRevision", json(compacted_revision)),
-        ("compactedPercent", json(compacted_percent)),
-        ("plannedCompaction", json(planned_compaction)),
-        ("startedTasks", json(started_tasks)),
-        ("failedTasks", json(failed_tasks)),
-        ("rebalances", json(rebalances)),
+        ("fullPercent", json_unless_default(full_percent)),
+        ("compactedRevision", json_unless_default(compacted_revision)),
+        ("compactedPercent", json_unless_default(compacted_percent)),
+        ("plannedCompaction", json_unless_default(planned_compaction)),
+        ("startedTasks", json_unless_default(started_tasks)),
+        ("failedTasks", json_unless_default(failed_tasks)),
+        ("rebalances", json_unless_default(rebalances)),
         ("restored", restored.clone()),
         ("goodSpec", good_spec.clone()),
         ("goodTemplate", good_template.clone()),
-        ("badTemplate", json(bad_template)),
-        ("restore", json(restore)),
+        ("badTemplate", json_unless_default(bad_template)),
+        ("restore", json_unless_default(restore)),
     ];
     for (key, value) in optional {
         if let Some(value) = value {

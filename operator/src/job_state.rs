@@ -10,19 +10,19 @@ use metastore_operator_core::{JobPurpose, JobReport, JobState};
 use crate::kubernetes::ignore_missing;
 use crate::waiting::{detailed_waiting_reason, is_setup_reason, last_warning};
 
-/// Returns the state of a Job, including its last Pod's report. A Job left by a previous owner of the same name counts
-/// as running until it is garbage-collected.
+/// Returns the state of a Job, including the report in its latest termination message. A Job that belongs to another
+/// owner, such as a deleted object with the same name, counts as running until it is garbage-collected.
 ///
 /// # Errors
-/// Returns the `kube::Error` if the Job or its Pods cannot be read. A missing Job is not an error.
+/// Returns the `kube::Error` if the Job or its Pods cannot be read; retry later. A missing Job is not an error.
 pub async fn job_state(
     client: &Client,
     namespace: &str,
     name: &str,
-    owner: &str,
+    owner_uid: &str,
     purpose: JobPurpose,
 ) -> kube::Result<JobState> {
-    state(client, namespace, name, owner, |text| match purpose {
+    state(client, namespace, name, owner_uid, |text| match purpose {
         JobPurpose::Backup => serde_json::from_str(text).map(JobReport::Backup),
         JobPurpose::Verify => serde_json::from_str(text).map(JobReport::Verify),
         JobPurpose::Delete => Ok(JobReport::Deleted),
@@ -35,24 +35,26 @@ pub(crate) async fn undo_state(
     client: &Client,
     namespace: &str,
     name: &str,
-    owner: &str,
+    owner_uid: &str,
 ) -> kube::Result<JobState> {
-    state(client, namespace, name, owner, |text| serde_json::from_str(text).map(JobReport::Undo))
-        .await
+    state(client, namespace, name, owner_uid, |text| {
+        serde_json::from_str(text).map(JobReport::Undo)
+    })
+    .await
 }
 
 async fn state(
     client: &Client,
     namespace: &str,
     name: &str,
-    owner: &str,
+    owner_uid: &str,
     read_report: impl FnOnce(&str) -> serde_json::Result<JobReport>,
 ) -> kube::Result<JobState> {
     let api: Api<Job> = Api::namespaced(client.clone(), namespace);
     let Some(job) = api.get_opt(name).await? else {
         return Ok(JobState::Missing);
     };
-    if !job.owner_references().iter().any(|reference| reference.uid == owner) {
+    if !job.owner_references().iter().any(|reference| reference.uid == owner_uid) {
         return Ok(JobState::Running);
     }
     let pods: Api<Pod> = Api::namespaced(client.clone(), namespace);
@@ -63,10 +65,10 @@ async fn state(
         let mut conditions = status.conditions.iter().flatten();
         conditions.find(|condition| condition.type_ == kind && condition.status == "True")
     };
-    let lost = || format!("the Job {name} left no termination message; check its Pods");
+    let no_message = || format!("the Job {name} left no termination message; check its Pods");
     let is_complete = condition("Complete").is_some() || status.succeeded.unwrap_or(0) > 0;
     if is_complete || pods.iter().any(|pod| is_held_by_sidecar(pod, true)) {
-        let text = last_message(&pods, true).unwrap_or_else(lost);
+        let text = last_message(&pods, true).unwrap_or_else(no_message);
         return Ok(JobState::Succeeded(read_report(&text).unwrap_or(JobReport::Lost(text))));
     }
     let failure = condition("Failed");
@@ -74,7 +76,7 @@ async fn state(
         // Fall back to the Job's condition: when the deadline is exceeded, Kubernetes deletes the Pods.
         let cause = failure.and_then(|condition| condition.message.clone());
         let text = last_message(&pods, false).or(cause);
-        return Ok(JobState::Failed(text.unwrap_or_else(lost)));
+        return Ok(JobState::Failed(text.unwrap_or_else(no_message)));
     }
     let newest = pods.iter().max_by_key(|pod| pod.creation_timestamp().map(|time| time.0));
     let cause = match newest {
@@ -104,9 +106,9 @@ fn is_held_by_sidecar(pod: &Pod, has_succeeded: bool) -> bool {
     termination.is_some_and(|termination| (termination.exit_code == 0) == has_succeeded)
 }
 
-fn last_message(pods: &[Pod], of_success: bool) -> Option<String> {
+fn last_message(pods: &[Pod], succeeded: bool) -> Option<String> {
     let terminations = pods.iter().filter_map(agent_termination);
-    let matching = terminations.filter(|termination| (termination.exit_code == 0) == of_success);
+    let matching = terminations.filter(|termination| (termination.exit_code == 0) == succeeded);
     let messages = matching.filter_map(|termination| {
         let finished_at = termination.finished_at.as_ref().map(|time| time.0);
         Some((finished_at, termination.message.clone()?))
@@ -114,7 +116,7 @@ fn last_message(pods: &[Pod], of_success: bool) -> Option<String> {
     messages.max().map(|(_, message)| message)
 }
 
-/// Deletes a finished Job that a sidecar keeps active, which would hold its scratch volume until the deadline.
+/// Deletes a Job that only a sidecar keeps active. Otherwise it would hold its scratch volume until its deadline.
 pub(crate) async fn delete_lingering_job(
     client: &Client,
     namespace: &str,

@@ -18,31 +18,16 @@ use sha2::{Digest, Sha256};
 
 /// Annotation with the hash of the object as last applied.
 const APPLIED_ANNOTATION: &str = "metastore.io/applied-hash";
-/// Plurals of the kinds that the operator writes.
-const PLURALS: &[(&str, &str)] = &[
-    ("ServiceAccount", "serviceaccounts"),
-    ("Service", "services"),
-    ("ConfigMap", "configmaps"),
-    ("Secret", "secrets"),
-    ("PersistentVolumeClaim", "persistentvolumeclaims"),
-    ("StatefulSet", "statefulsets"),
-    ("PodDisruptionBudget", "poddisruptionbudgets"),
-    ("NetworkPolicy", "networkpolicies"),
-    ("Job", "jobs"),
-    ("Certificate", "certificates"),
-    ("PodMonitor", "podmonitors"),
-    ("MetaStoreBackup", "metastorebackups"),
-];
 
 /// Returns the dynamic API for an object's kind and namespace.
 fn api_of(client: &Client, object: &Value) -> Api<DynamicObject> {
     let text = |path: &str| object.pointer(path).and_then(Value::as_str).unwrap_or_default();
     let (group, version) = text("/apiVersion").split_once('/').unwrap_or(("", text("/apiVersion")));
     let kind = text("/kind");
-    let plural = PLURALS
-        .iter()
-        .find(|(known, _)| *known == kind)
-        .map_or_else(|| format!("{}s", kind.to_lowercase()), |(_, plural)| (*plural).to_owned());
+    let plural = match kind {
+        "NetworkPolicy" => "networkpolicies".to_owned(),
+        _ => format!("{}s", kind.to_lowercase()),
+    };
     let resource =
         ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk(group, version, kind), &plural);
     Api::namespaced_with(client.clone(), text("/metadata/namespace"), &resource)
@@ -53,7 +38,7 @@ fn name_of(object: &Value) -> &str {
 }
 
 /// Formats an object as `Kind/name`.
-pub(crate) fn title(object: &Value) -> String {
+pub(crate) fn display_name(object: &Value) -> String {
     format!("{}/{}", object["kind"].as_str().unwrap_or_default(), name_of(object))
 }
 
@@ -66,7 +51,7 @@ pub(crate) async fn apply(client: &Client, object: &impl Serialize) -> kube::Res
 }
 
 /// Applies the object as a dry run, and returns the error message if that fails.
-pub(crate) async fn rejection(client: &Client, object: &impl Serialize) -> Option<String> {
+pub(crate) async fn dry_run_error(client: &Client, object: &impl Serialize) -> Option<String> {
     let object = &to_json(object);
     let parameters = PatchParams::apply(FIELD_MANAGER).dry_run();
     let api = api_of(client, object);
@@ -82,7 +67,6 @@ pub(crate) fn error_text(error: &kube::Error) -> String {
     }
 }
 
-/// Deletes the object with this kind and name.
 pub(crate) async fn delete(client: &Client, object: &Value) -> kube::Result<()> {
     let parameters = DeleteParams::default();
     ignore_missing(api_of(client, object).delete(name_of(object), &parameters).await)
@@ -92,13 +76,13 @@ pub(crate) async fn delete(client: &Client, object: &Value) -> kube::Result<()> 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum ObjectState {
     Missing,
-    /// Ours, and being deleted, possibly held by a finalizer. We have to wait until it is gone.
+    /// Being deleted, and possibly blocked by a finalizer. It cannot be recreated until it is gone.
     Terminating,
     /// Every field has the desired value.
     UpToDate,
-    /// Ours, but out of date.
-    Different,
-    /// Created by someone else. We must not adopt it.
+    /// Managed by the operator, but different from the desired state.
+    Drifted,
+    /// Not created by the operator for this cluster, so it must not be adopted.
     Foreign,
 }
 
@@ -117,26 +101,26 @@ pub(crate) async fn find(client: &Client, desired: &Value) -> kube::Result<Objec
     };
     let is_terminating = live.metadata.deletion_timestamp.is_some();
     let live = serde_json::to_value(&live).map_err(kube::Error::SerdeError)?;
-    // Names can collide across clusters: the read Service of `a` has the same name as the cluster `a-read`.
-    let is_equal = |key: &&str| {
+    // Names can collide across clusters: the clusters `a` and `a-read` both need a Service named `a-read`.
+    let label_matches = |key: &&str| {
         let path = format!("/metadata/labels/{}", key.replace('/', "~1"));
         live.pointer(&path) == desired.pointer(&path)
     };
-    let owner = [names::MANAGED_BY_LABEL, names::CLUSTER_LABEL];
-    Ok(if !owner.iter().all(is_equal) {
+    let owner_labels = [names::MANAGED_BY_LABEL, names::CLUSTER_LABEL];
+    Ok(if !owner_labels.iter().all(label_matches) {
         ObjectState::Foreign
     } else if is_terminating {
         ObjectState::Terminating
     } else if is_up_to_date(&live, desired) {
         ObjectState::UpToDate
     } else {
-        ObjectState::Different
+        ObjectState::Drifted
     })
 }
 
 /// Annotates the object with its hash. Dropping a field changes the hash, which triggers the apply that removes the
 /// field from the live object.
-pub(crate) fn with_hash(mut object: Value) -> Value {
+pub(crate) fn with_applied_hash(mut object: Value) -> Value {
     object["metadata"]["annotations"][APPLIED_ANNOTATION] = hash_of(&object).into();
     object
 }
@@ -147,7 +131,7 @@ pub(crate) fn hash_of(value: &Value) -> String {
     digest.iter().take(8).map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Whether `live` matches an object built by [`with_hash`]. Pod templates are compared by hash only, because the API
+/// Whether `live` matches the result of [`with_applied_hash`]. Pod templates are compared by hash only: the API
 /// server normalizes quantities and drops empty lists.
 pub(crate) fn is_up_to_date(live: &Value, desired: &Value) -> bool {
     let mut desired = desired.clone();
@@ -172,16 +156,15 @@ pub fn contains(live: &Value, desired: &Value) -> bool {
 }
 
 /// Applies a merge patch to an existing object.
-pub(crate) async fn merge<K>(api: &Api<K>, name: &str, change: &impl Serialize) -> kube::Result<K>
+pub(crate) async fn merge<K>(api: &Api<K>, name: &str, patch: &impl Serialize) -> kube::Result<K>
 where
     K: Clone + DeserializeOwned + Debug,
 {
     let parameters =
         PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
-    api.patch(name, &parameters, &Patch::Merge(to_json(change))).await
+    api.patch(name, &parameters, &Patch::Merge(to_json(patch))).await
 }
 
-/// Merges these fields into the metadata of an existing object.
 pub(crate) async fn merge_metadata<K>(
     api: &Api<K>,
     name: &str,
@@ -193,7 +176,6 @@ where
     merge(api, name, &DynamicObject { types: None, metadata, data: Map::new().into() }).await
 }
 
-/// Sets these annotations on an existing object.
 pub(crate) async fn merge_annotations<K>(
     api: &Api<K>,
     name: &str,
@@ -235,7 +217,7 @@ where
     write_status_at(api, name, None, kind, status).await
 }
 
-/// Like [`write_status`], but fails with a conflict if the object no longer has this resource version.
+/// Like [`write_status`], but fails with a conflict if the object no longer has `resource_version`.
 pub(crate) async fn write_status_at<K, S>(
     api: &Api<K>,
     name: &str,
@@ -275,7 +257,8 @@ pub(crate) fn ignore_missing<T>(result: kube::Result<T>) -> kube::Result<()> {
     }
 }
 
-/// Lists a custom resource. Empty if its CRD is gone, since a cluster with a finalizer can outlive the other kinds.
+/// Lists custom resources, treating a missing CRD as an empty list. During an uninstall, a cluster with a finalizer can
+/// outlive the other CRDs.
 pub(crate) async fn list_if_defined<K>(api: &Api<K>) -> kube::Result<Vec<K>>
 where
     K: Clone + DeserializeOwned + Debug,
@@ -293,7 +276,7 @@ pub(crate) fn uid_of<K: Resource>(object: &K) -> String {
 /// Creates a client whose requests time out. Not suitable for watches.
 ///
 /// # Errors
-/// Returns the `kube::Error` if the configuration is invalid.
+/// Returns the `kube::Error` if the configuration is invalid. Treat it as fatal.
 pub fn client_with_timeout(config: &Config, timeout: Duration) -> kube::Result<Client> {
     let mut config = config.clone();
     config.connect_timeout = Some(timeout);
@@ -327,8 +310,8 @@ pub(crate) fn secret_text(secret: &Secret, key: &str) -> Option<String> {
 
 /// Returns the label selector for the objects that the operator created for a cluster.
 pub(crate) fn children_of(cluster: &str) -> String {
-    let (by, cluster_label) = (names::MANAGED_BY_LABEL, names::CLUSTER_LABEL);
-    format!("{by}={},{cluster_label}={cluster}", names::MANAGED_BY)
+    let (managed_by, cluster_label) = (names::MANAGED_BY_LABEL, names::CLUSTER_LABEL);
+    format!("{managed_by}={},{cluster_label}={cluster}", names::MANAGED_BY)
 }
 
 /// Restricts a watch to objects that the operator manages.

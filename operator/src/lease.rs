@@ -15,7 +15,7 @@ const LEASE_NAME: &str = "metastore-operator";
 /// Another replica may acquire the Lease if it is not renewed within this time.
 const LEASE_DURATION: Duration = Duration::from_secs(15);
 const RENEW_INTERVAL: Duration = Duration::from_secs(4);
-/// How long the leader acts on one renewal. The rest of the lease duration lets in-flight requests finish.
+/// The leader stops acting this long after its last renewal, so that its requests finish before the Lease expires.
 const RENEW_DEADLINE: Duration = Duration::from_secs(10);
 
 /// Whether this replica is the leader.
@@ -46,13 +46,13 @@ impl Leadership {
 
 /// Acquires the Lease and keeps renewing it. Never returns.
 pub(crate) async fn hold(api: Api<Lease>, identity: String, leadership: Leadership) {
-    // The last version of another replica's Lease, and when we first saw it. Timed locally because of clock skew.
+    // The Lease's resource version and when we first saw it. Expiry uses the local clock, to tolerate clock skew.
     let mut observed: Option<(String, Instant)> = None;
     loop {
-        let sent = Instant::now();
+        let sent_at = Instant::now();
         match try_acquire_or_renew(&api, &identity, &mut observed).await {
             Ok(true) => {
-                if leadership.renewed.lock().replace(sent).is_none() {
+                if leadership.renewed.lock().replace(sent_at).is_none() {
                     tracing::info!(identity, "this operator is the leader");
                 }
             }
@@ -77,7 +77,7 @@ pub(crate) async fn release(api: &Api<Lease>, identity: &str) -> kube::Result<()
         Some(holder) if holder.as_deref() == Some(identity) => *holder = None,
         _ => return Ok(()),
     }
-    unless_conflict(api.replace(LEASE_NAME, &PostParams::default(), &lease).await).map(|_| ())
+    false_on_conflict(api.replace(LEASE_NAME, &PostParams::default(), &lease).await).map(|_| ())
 }
 
 /// Tries once to acquire or renew the Lease. Returns `false` if another replica holds it.
@@ -100,7 +100,7 @@ async fn try_acquire_or_renew(
             metadata: ObjectMeta { name: Some(LEASE_NAME.to_owned()), ..ObjectMeta::default() },
             spec: Some(spec(0)),
         };
-        return unless_conflict(api.create(&PostParams::default(), &lease).await);
+        return false_on_conflict(api.create(&PostParams::default(), &lease).await);
     };
     let old = lease.spec.take().unwrap_or_default();
     let transitions = old.lease_transitions.unwrap_or(0);
@@ -124,10 +124,10 @@ async fn try_acquire_or_renew(
         lease.spec = Some(spec(transitions + 1));
     }
     // The object carries its resource version, so a concurrent update causes a conflict.
-    unless_conflict(api.replace(LEASE_NAME, &PostParams::default(), &lease).await)
+    false_on_conflict(api.replace(LEASE_NAME, &PostParams::default(), &lease).await)
 }
 
-fn unless_conflict(result: kube::Result<Lease>) -> kube::Result<bool> {
+fn false_on_conflict(result: kube::Result<Lease>) -> kube::Result<bool> {
     match result {
         Ok(_) => Ok(true),
         Err(kube::Error::Api(status)) if status.code == 409 => Ok(false),

@@ -39,7 +39,7 @@ pub mod testing {
         HashKv, SNAPSHOT_IDLE_TIMEOUT, bootstrap_artifact, compare, download_snapshot,
         wait_until_reachable,
     };
-    pub use crate::backups::{backup_pass, schedule_pass, task_pass};
+    pub use crate::backups::{reconcile_backup_once, reconcile_schedule_once, reconcile_task_once};
     pub use crate::certificates::{
         CertificateAuthority, Leaf, RotationStep, new_ca, renew_before, secret_object, sign,
     };
@@ -51,7 +51,7 @@ pub mod testing {
     pub use crate::manager::{capabilities, check_crds, listen, make_context, missing_field};
     pub use crate::member_client::MemberClient;
     pub use crate::observe::{summarize_backups, tag_of};
-    pub use crate::reconcile::{counters_are_due, pass};
+    pub use crate::reconcile::{counters_are_due, reconcile_once};
     pub use crate::telemetry::Telemetry;
     pub use crate::users::sync_users;
 }

@@ -10,13 +10,13 @@ use tokio::time::Instant;
 
 /// How long a reconciliation waits for the response before moving on. Most requests are faster.
 const POLL_TIMEOUT: Duration = Duration::from_millis(500);
-/// A result that is not polled for this long is dropped, so that a later request of the same name does not get it.
+/// Results expire if they are not polled for this long, so that a later request cannot receive a stale one.
 const RESULT_TTL: Duration = Duration::from_secs(60);
 
 /// Phase and result of a task.
 pub(crate) type Outcome = anyhow::Result<(JobPhase, String)>;
 
-/// In-flight requests by name, with their last poll time. Each is sent once and outlives the reconciliation.
+/// In-flight requests by name, with their last poll time. A request is sent once and may span many reconciliations.
 #[derive(Default)]
 pub struct LongCalls(Mutex<BTreeMap<String, (JoinSet<Outcome>, Instant)>>);
 

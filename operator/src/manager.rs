@@ -36,8 +36,7 @@ use crate::settings::{LogFormat, Settings};
 use crate::telemetry::Telemetry;
 use crate::{backups, table, users};
 
-/// Timeout for Kubernetes API requests. None of ours should take this long, and a hung request would block all further
-/// reconciliation of its cluster.
+/// Timeout for Kubernetes API requests. Without it, a hung request would block reconciliation of its cluster.
 const API_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for Lease requests, which must complete before the renew deadline.
 const LEASE_API_TIMEOUT: Duration = Duration::from_secs(5);
@@ -61,7 +60,7 @@ pub fn init_log(format: LogFormat) {
 /// # Errors
 ///
 /// Fails if the Kubernetes API is unreachable, the CRDs are missing or outdated, or the listen address cannot be
-/// bound.
+/// bound. All are fatal: log the error and exit.
 pub async fn run(settings: &Settings) -> anyhow::Result<()> {
     let config = Config::infer().await.context(
         "cannot reach the Kubernetes API: there is neither a kubeconfig nor a service account",
@@ -124,7 +123,7 @@ pub async fn run(settings: &Settings) -> anyhow::Result<()> {
 /// Creates the state shared by all controllers. `client_port` is the members' client port.
 ///
 /// # Errors
-/// Fails if the metrics cannot be registered.
+/// Fails if the metrics cannot be registered. This is a bug: treat it as fatal.
 pub async fn make_context(
     settings: &Settings,
     client: Client,
@@ -173,13 +172,13 @@ fn identity(settings: &Settings) -> String {
 /// Checks the CRDs at startup, to give one clear error instead of endless watch failures.
 ///
 /// # Errors
-/// Fails if the CRDs are missing or outdated, or if the API server is unreachable.
+/// Fails if the CRDs are missing or outdated (install them), or if the API server is unreachable (retry).
 pub async fn check_crds(namespaces: &[String], client: &Client) -> anyhow::Result<()> {
     if namespaces.is_empty() {
         require_crds(client, None).await?;
         return reject_outdated_crds(client).await;
     }
-    // A namespace-scoped operator may not read the CRDs themselves.
+    // A namespace-scoped operator has no permission to read the CRD objects.
     for namespace in namespaces {
         require_crds(client, Some(namespace)).await?;
     }
@@ -194,7 +193,7 @@ async fn require_crds(client: &Client, namespace: Option<&str>) -> anyhow::Resul
             "the custom resources of metastore.io/v1alpha1 are not installed: install the chart \
              metastore-operator-crds, or run `kubectl apply --server-side -f crds/`"
         )),
-        // The namespace was deleted, and with it the Role. The operator still manages the other namespaces.
+        // The namespace may have been deleted, along with our Role. Keep managing the other namespaces.
         Err(kube::Error::Api(status)) => {
             tracing::warn!(
                 namespace,
@@ -291,7 +290,7 @@ async fn report_leadership(context: Arc<Context>) {
 /// Binds a listener. `0.0.0.0` is bound dual-stack if the host supports IPv6.
 ///
 /// # Errors
-/// Returns the I/O error from `bind`, for example if the address is in use.
+/// Returns the I/O error from `bind`, for example if the address is in use. Treat it as fatal.
 pub async fn listen(address: SocketAddr) -> std::io::Result<tokio::net::TcpListener> {
     use tokio::net::TcpListener;
     if address.ip() == IpAddr::V4(Ipv4Addr::UNSPECIFIED)
@@ -303,9 +302,9 @@ pub async fn listen(address: SocketAddr) -> std::io::Result<tokio::net::TcpListe
 }
 
 async fn serve_health(listener: tokio::net::TcpListener, telemetry: Arc<Telemetry>) {
-    let alive = telemetry.clone();
+    let liveness = telemetry.clone();
     let health = move || async move {
-        if alive.is_alive() {
+        if liveness.is_alive() {
             (StatusCode::OK, "ok\n")
         } else {
             (StatusCode::SERVICE_UNAVAILABLE, "no successful reconciliation in ten minutes\n")
@@ -320,7 +319,6 @@ async fn serve_health(listener: tokio::net::TcpListener, telemetry: Arc<Telemetr
     }
 }
 
-/// Creates the controllers for one namespace, or for all namespaces.
 fn controllers_in(
     context: &Arc<Context>,
     watch_client: &Client,
@@ -335,7 +333,7 @@ fn controllers_in(
     ]
 }
 
-fn cluster_of_label<K: kube::Resource>(object: &K) -> Option<ObjectRef<MetaStoreCluster>> {
+fn owning_cluster<K: kube::Resource>(object: &K) -> Option<ObjectRef<MetaStoreCluster>> {
     let meta = object.meta();
     let name = meta.labels.as_ref()?.get(names::CLUSTER_LABEL)?;
     Some(ObjectRef::new(name).within(meta.namespace.as_deref()?))
@@ -349,10 +347,10 @@ fn clusters_controller(
     let controller =
         Controller::new(scoped::<MetaStoreCluster>(client, namespace), watcher::Config::default())
             .watches(scoped::<StatefulSet>(client, namespace), children(), |set| {
-                cluster_of_label(&set)
+                owning_cluster(&set)
             })
-            .watches(scoped::<Pod>(client, namespace), children(), |pod| cluster_of_label(&pod))
-            .watches(scoped::<Job>(client, namespace), children(), |job| cluster_of_label(&job))
+            .watches(scoped::<Pod>(client, namespace), children(), |pod| owning_cluster(&pod))
+            .watches(scoped::<Job>(client, namespace), children(), |job| owning_cluster(&job))
             .watches(
                 scoped::<MetaStoreTask>(client, namespace),
                 watcher::Config::default(),
@@ -387,11 +385,11 @@ fn clusters_controller(
     results.for_each(forget_deleted).boxed()
 }
 
-/// Prints the next action for a cluster, and why. `change` is an optional merge patch to try against the spec.
+/// Prints the next action for a cluster, and why. `change` is an optional merge patch of the spec to preview.
 ///
 /// # Errors
 ///
-/// Fails if the Kubernetes API is unreachable, the cluster does not exist, or the patched spec is invalid.
+/// Fails if the API server is unreachable (retry), or if the cluster is missing or the patch invalid (fix the input).
 pub async fn plan(
     client: Client,
     settings: &Settings,
@@ -421,8 +419,8 @@ pub async fn plan(
     let (effective, mut observed) = observe_cluster(&context, &object, now).await?;
     let decision = decide(&effective.spec, &observed.observation, now);
     println!("Next: {} ({}).", decision.action, decision.why);
-    // This is the first action after most changes and says little, so show the next one too.
-    if decision.action == Action::ApplyStaticObjects {
+    // Most changes start with this uninformative action, so also show the one that follows.
+    if decision.action == Action::ApplySharedObjects {
         observed.observation.stale_objects.clear();
         let later = decide(&effective.spec, &observed.observation, now);
         println!("Then: {} ({}).", later.action, later.why);

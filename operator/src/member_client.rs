@@ -8,9 +8,10 @@ use std::time::{Duration, Instant};
 
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
-use metastore_certificates::{Authorities, certified_key, client_config};
+use metastore_certificates::{TrustStore, certified_key, client_config};
 use metastore_operator_api::{CutoverTask, MirrorPhase, MirrorStatus, names};
 use metastore_operator_core::{Alarm, AlarmKind, ListedMember, ProbeResponse, StorageState};
+use metastore_proto::error_text::EtcdError::{self, RoleAlreadyExist, UserAlreadyExist};
 use metastore_proto::etcdserverpb::auth_client::AuthClient;
 use metastore_proto::etcdserverpb::cluster_client::ClusterClient;
 use metastore_proto::etcdserverpb::kv_client::KvClient;
@@ -27,7 +28,7 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Code, Request, Status};
 use tower::ServiceExt;
 
-/// Timeout for probes. Short, because a user may have to wait for three in a row.
+/// Timeout for probes. It is short because a reconciliation sends several in sequence.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for membership and auth changes, which need a quorum.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -50,6 +51,13 @@ pub enum CallError {
     Unknown(String),
 }
 
+impl CallError {
+    /// Whether the member rejected the request with the `expected` etcd error.
+    pub(crate) fn is(&self, expected: EtcdError) -> bool {
+        matches!(self, Self::Rejected(text) if text.contains(expected.text()))
+    }
+}
+
 impl From<Status> for CallError {
     fn from(status: Status) -> Self {
         let text = status.message().to_owned();
@@ -58,7 +66,7 @@ impl From<Status> for CallError {
                 Self::Unknown(text)
             }
             Code::Unavailable | Code::ResourceExhausted => Self::Retry(text),
-            // This includes an aborted cutover: the user must create a new task to pause writes again.
+            // This includes an aborted cutover. A retry would pause writes again, so it requires a new task.
             _ => Self::Rejected(text),
         }
     }
@@ -74,7 +82,7 @@ fn storage_state(errors: &[String]) -> StorageState {
 #[derive(Clone, Debug)]
 pub struct TlsFiles {
     /// CA bundle, in PEM format.
-    pub(crate) authority: Vec<u8>,
+    pub(crate) ca: Vec<u8>,
     /// Client certificate, in PEM format.
     pub(crate) certificate: Vec<u8>,
     /// Private key, in PEM format.
@@ -83,9 +91,9 @@ pub struct TlsFiles {
 
 impl TlsFiles {
     fn connector(&self) -> anyhow::Result<TlsConnector> {
-        let authorities = Authorities::read(&self.authority)?;
+        let trust_store = TrustStore::from_pem(&self.ca)?;
         let client_key = certified_key(&self.certificate, &self.key)?;
-        let config = client_config(authorities, client_key)?;
+        let config = client_config(trust_store, client_key)?;
         Ok(TlsConnector::from(Arc::new(config)))
     }
 }
@@ -109,12 +117,12 @@ impl MemberClient {
     /// Creates a client that connects lazily. The server certificate must be valid for `host`.
     ///
     /// # Errors
-    /// Returns [`CallError::Rejected`] if the address, host name or certificates are invalid.
+    /// Returns [`CallError::Rejected`] if the address, host name or certificates are invalid. Fix them before retrying.
     pub fn new(address: &str, host: &str, tls: Option<&TlsFiles>) -> Result<Self, CallError> {
         let invalid = |error: &dyn fmt::Display| CallError::Rejected(format!("{address}: {error}"));
-        // Our connector handles TLS, because tonic's rejects certificates that etcd clients accept.
-        let plain = address.replacen("https://", "http://", 1);
-        let endpoint = Endpoint::from_shared(plain)
+        // Use our own TLS connector, because tonic rejects some certificates that etcd clients accept.
+        let http_url = address.replacen("https://", "http://", 1);
+        let endpoint = Endpoint::from_shared(http_url)
             .map_err(|error| invalid(&error))?
             .connect_timeout(PROBE_TIMEOUT)
             .http2_keep_alive_interval(KEEPALIVE_INTERVAL);
@@ -164,7 +172,6 @@ impl MemberClient {
         ClusterClient::new(self.channel.clone())
     }
 
-    /// Returns the status of the member.
     pub(crate) async fn status(&self) -> Result<(ProbeResponse, StorageState), CallError> {
         let started = Instant::now();
         let request = self.request(pb::StatusRequest::default(), PROBE_TIMEOUT);
@@ -194,7 +201,7 @@ impl MemberClient {
     pub(crate) async fn storage_of(&self, member: u64) -> Option<StorageState> {
         let request = self.request(pb::StatusRequest { member }, PROBE_TIMEOUT);
         let status = with_timeout(PROBE_TIMEOUT, self.maintenance().status(request)).await.ok()?;
-        // A server that does not know the field returns its own status.
+        // A server that does not support the `member` field returns its own status.
         (status.header?.member_id == member).then(|| storage_state(&status.errors))
     }
 
@@ -242,10 +249,9 @@ impl MemberClient {
     pub(crate) async fn members(&self) -> Result<Vec<ListedMember>, CallError> {
         let request = self.request(pb::MemberListRequest { linearizable: true }, PROBE_TIMEOUT);
         let response = with_timeout(PROBE_TIMEOUT, self.cluster().member_list(request)).await?;
-        Ok(response.members.into_iter().map(listed).collect())
+        Ok(response.members.into_iter().map(to_listed_member).collect())
     }
 
-    /// Adds a member as a learner.
     pub(crate) async fn add_learner(&self, peer_url: &str) -> Result<(), CallError> {
         let message =
             pb::MemberAddRequest { peer_ur_ls: vec![peer_url.to_owned()], is_learner: true };
@@ -254,21 +260,18 @@ impl MemberClient {
         Ok(())
     }
 
-    /// Promotes a learner to a voter.
     pub(crate) async fn promote(&self, id: u64) -> Result<(), CallError> {
         let request = self.request(pb::MemberPromoteRequest { id }, CHANGE_TIMEOUT);
         with_timeout(CHANGE_TIMEOUT, self.cluster().member_promote(request)).await?;
         Ok(())
     }
 
-    /// Removes a member from the cluster.
     pub(crate) async fn remove(&self, id: u64) -> Result<(), CallError> {
         let request = self.request(pb::MemberRemoveRequest { id }, CHANGE_TIMEOUT);
         with_timeout(CHANGE_TIMEOUT, self.cluster().member_remove(request)).await?;
         Ok(())
     }
 
-    /// Updates a member's peer URL.
     pub(crate) async fn update_peer_url(&self, id: u64, peer_url: &str) -> Result<(), CallError> {
         let message = pb::MemberUpdateRequest { id, peer_ur_ls: vec![peer_url.to_owned()] };
         let request = self.request(message, CHANGE_TIMEOUT);
@@ -284,7 +287,6 @@ impl MemberClient {
         Ok(())
     }
 
-    /// Reclaims space on this member.
     pub(crate) async fn defragment(&self) -> Result<(), CallError> {
         let request = self.request(pb::DefragmentRequest::default(), MAINTENANCE_TIMEOUT);
         with_timeout(MAINTENANCE_TIMEOUT, self.maintenance().defragment(request)).await?;
@@ -301,13 +303,12 @@ impl MemberClient {
         )
         .await
         {
-            Err(CallError::Rejected(text)) if text.contains("has been compacted") => Ok(()),
+            Err(error) if error.is(EtcdError::Compacted) => Ok(()),
             Err(error) => Err(error),
             Ok(_) => Ok(()),
         }
     }
 
-    /// Lists the active alarms.
     pub(crate) async fn alarms(&self) -> Result<Vec<Alarm>, CallError> {
         let message = pb::AlarmRequest {
             action: AlarmAction::Get as i32,
@@ -330,7 +331,6 @@ impl MemberClient {
             .collect())
     }
 
-    /// Clears an alarm.
     pub(crate) async fn disarm(&self, alarm: Alarm) -> Result<(), CallError> {
         let kind = match alarm.kind {
             AlarmKind::Nospace => pb::AlarmType::Nospace,
@@ -358,7 +358,6 @@ impl MemberClient {
         Ok(KeysHash { hash: response.hash, revision, compact_revision: response.compact_revision })
     }
 
-    /// Streams a snapshot.
     pub(crate) async fn snapshot(
         &self,
     ) -> Result<tonic::Streaming<pb::SnapshotResponse>, CallError> {
@@ -386,9 +385,7 @@ impl MemberClient {
         let request = self.request(message, CHANGE_TIMEOUT);
         match with_timeout(CHANGE_TIMEOUT, self.auth().authenticate(request)).await {
             Ok(response) => Ok(Some(response.token)),
-            Err(CallError::Rejected(text)) if text.contains("authentication is not enabled") => {
-                Ok(None)
-            }
+            Err(error) if error.is(EtcdError::AuthNotEnabled) => Ok(None),
             Err(error) => Err(error),
         }
     }
@@ -427,7 +424,7 @@ impl MemberClient {
         Ok(())
     }
 
-    /// Creates a user with the root role. Resets the password if an earlier attempt or a backup left that user.
+    /// Creates a user with the root role. If the user already exists, as after a retry or restore, resets its password.
     async fn ensure_admin_user(&self, name: &str, password: &str) -> Result<(), CallError> {
         let add = pb::AuthUserAddRequest {
             name: name.to_owned(),
@@ -459,12 +456,12 @@ impl MemberClient {
 fn already_exists<T>(result: Result<T, CallError>) -> Result<bool, CallError> {
     match result {
         Ok(_) => Ok(false),
-        Err(CallError::Rejected(text)) if text.contains("already exists") => Ok(true),
+        Err(error) if error.is(UserAlreadyExist) || error.is(RoleAlreadyExist) => Ok(true),
         Err(error) => Err(error),
     }
 }
 
-fn listed(member: pb::Member) -> ListedMember {
+fn to_listed_member(member: pb::Member) -> ListedMember {
     ListedMember {
         id: member.id,
         name: member.name,

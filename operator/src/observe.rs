@@ -1,4 +1,4 @@
-//! Observes a cluster. An unresponsive member is part of the observation; only Kubernetes API errors make it fail.
+//! Observes a cluster. Only Kubernetes API errors are failures; an unresponsive member is simply recorded as such.
 
 mod backups;
 mod calls;
@@ -23,7 +23,7 @@ use metastore_operator_resources::{Cluster, SeedRestore, member_template, templa
 pub use self::backups::summarize as summarize_backups;
 pub(crate) use self::members::DEFRAGMENTED_ANNOTATION;
 pub use self::members::tag_of;
-pub(crate) use self::objects::{desired_objects, obsolete_objects, obsolete_title};
+pub(crate) use self::objects::{desired_objects, obsolete_display_name, obsolete_objects};
 pub(crate) use self::secrets::{Passwords, missing_passwords};
 pub(crate) use self::tasks::{safety_backup, test_restore_job, undo_job};
 pub(crate) use self::volumes::RETIRED_LABEL;
@@ -33,13 +33,13 @@ use crate::member_client::MemberClient;
 use crate::random::{NAME_SUFFIX_LENGTH, random_text};
 use crate::{certificates, identity};
 
-/// Finalizer on clusters whose data is deleted along with them.
+/// Finalizer that lets the operator delete a cluster's data when the cluster is deleted.
 pub(crate) const FINALIZER: &str = "metastore.io/delete-data";
 
 /// The observed state of a cluster, with the clients and credentials needed to act on it.
 pub(crate) struct ClusterView {
     pub(crate) observation: Observation,
-    /// Clients for the members that have an IP address, by name. Logged in if authentication is enabled.
+    /// A client for each member that has an IP address, by member name. They carry a token if auth is enabled.
     pub(crate) clients: BTreeMap<String, MemberClient>,
     pub(crate) passwords: Passwords,
     /// StatefulSets without an owner reference, which would not be garbage-collected with the cluster.
@@ -55,7 +55,7 @@ pub(crate) struct Children {
     claims: BTreeMap<String, PersistentVolumeClaim>,
     maps: BTreeMap<String, ConfigMap>,
     identity: Option<Identity>,
-    /// Members whose PVCs have lost their labels. Only read while there is no identity.
+    /// Members whose PVCs have lost their labels. Only populated if the identity ConfigMap is missing.
     unlabelled_members: Vec<String>,
 }
 
@@ -70,7 +70,7 @@ impl Children {
         let pods: Api<Pod> = Api::namespaced(client.clone(), namespace);
         let claims: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), namespace);
         let maps: Api<ConfigMap> = Api::namespaced(client.clone(), namespace);
-        // List StatefulSets before querying the membership, so that any set missing from it is really not a member.
+        // List StatefulSets before fetching the member list, so that a new member is not mistaken for a removed one.
         let sets = sets.list(&selector).await?.items;
         let name = names::identity(cluster);
         let (pods, claims, all_maps, identity) = tokio::try_join!(
@@ -143,8 +143,8 @@ pub(crate) async fn observe(
     let template = template.map_err(|error| error.to_string());
     let (template_text, desired_template_hash) = template.clone().unwrap_or_default();
     for member in &mut members {
-        member.lacks_config =
-            members::lacks_config(cluster, member, all_maps, &desired_template_hash);
+        member.has_config_drift =
+            members::has_config_drift(cluster, member, all_maps, &desired_template_hash);
     }
 
     let tls = certificates::client_files(client, cluster).await?;
@@ -183,7 +183,7 @@ pub(crate) async fn observe(
         has_root_password: passwords.desired_root.is_some(),
         has_cert_manager: context.capabilities().cert_manager,
         bootstrap_artifact: bootstrap_restore.as_ref().map(|restore| {
-            let artifact = restore.as_ref().map(|restore| restore.source.title());
+            let artifact = restore.as_ref().map(|restore| restore.source.display_name());
             artifact.map_err(Clone::clone)
         }),
         template_error: template.err(),
@@ -192,7 +192,7 @@ pub(crate) async fn observe(
         spec_text: spec_text(cluster)?,
         desired_storage_bytes: cluster.spec.storage.size.units().unwrap_or(0),
         quota_bytes: cluster.quota_bytes(),
-        fresh_name: format!("{}-{}", cluster.name, random_text(NAME_SUFFIX_LENGTH)),
+        next_member_name: format!("{}-{}", cluster.name, random_text(NAME_SUFFIX_LENGTH)),
         previous: object.status.clone().unwrap_or_default(),
         tasks,
         backups: backups::observe(context, cluster, now).await?,
@@ -212,8 +212,8 @@ pub(crate) async fn observe(
     let orphaned: Vec<_> = orphaned.map(ResourceExt::name_any).collect();
     let (mut stale, missing, foreign) =
         objects::stale_objects(context, cluster, &observation, &passwords).await?;
-    let titles = orphaned.iter();
-    stale.extend(titles.map(|name| format!("StatefulSet/{name} (orphaned)")));
+    let orphans = orphaned.iter();
+    stale.extend(orphans.map(|name| format!("StatefulSet/{name} (orphaned)")));
     observation.stale_objects = stale;
     observation.missing_objects = missing;
     observation.foreign_objects = foreign;

@@ -12,7 +12,7 @@ use kube::{Resource, ResourceExt};
 use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{ClusterStatus, MetaStoreCluster, names};
 use metastore_operator_core::{
-    Action, Decision, EffectiveSpec, Failure, Observation, Start, StatusChange, StorageEvent,
+    Action, Decision, EffectiveSpec, Failure, Observation, StartMode, StatusChange, StorageEvent,
     decide, status_after, status_after_failed_observation, storage_events,
 };
 use metastore_operator_resources::{Cluster, has_pod_monitor};
@@ -30,7 +30,7 @@ const IN_PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 const ASSIGNMENT_INTERVAL: Duration = Duration::from_secs(60);
 /// Requeue interval while another replica is the leader.
 const STANDBY_INTERVAL: Duration = Duration::from_secs(5);
-/// Minimum interval between status updates that only change volatile numbers.
+/// Minimum interval between status updates that only change counters, such as revisions.
 const STATUS_INTERVAL: SignedDuration = SignedDuration::from_secs(60);
 
 /// The controller's entry point. Reconciles the cluster if this replica is the leader, and records metrics.
@@ -44,7 +44,7 @@ pub(crate) async fn reconcile(
         return Ok(Requeue::requeue(STANDBY_INTERVAL));
     }
     let started = std::time::Instant::now();
-    let outcome = pass(&object, &context).await;
+    let outcome = reconcile_once(&object, &context).await;
     context.telemetry.record_reconcile(started.elapsed(), outcome.is_ok());
     Ok(outcome?)
 }
@@ -53,11 +53,14 @@ pub(crate) async fn reconcile(
 ///
 /// # Errors
 /// Fails if the cluster cannot be observed, or if the action or the status update fails. The controller retries.
-pub async fn pass(object: &MetaStoreCluster, context: &Context) -> anyhow::Result<Requeue> {
+pub async fn reconcile_once(
+    object: &MetaStoreCluster,
+    context: &Context,
+) -> anyhow::Result<Requeue> {
     let name = object.name_any();
     let namespace = object.namespace().unwrap_or_default();
     let api: Api<MetaStoreCluster> = Api::namespaced(context.client.clone(), &namespace);
-    // The cache may be stale, so decide on a fresh read.
+    // The cache may be stale, so read the object from the API server.
     let latest = api.get_opt(&name).await?;
     let full_name = (namespace.clone(), name.clone());
     let Some(object) = latest else {
@@ -67,11 +70,11 @@ pub async fn pass(object: &MetaStoreCluster, context: &Context) -> anyhow::Resul
     let uid = uid_of(&object);
     context.track(&full_name, &uid);
     let now = Timestamp::now();
-    let status_before = object.status.clone().unwrap_or_default();
+    let previous = object.status.clone().unwrap_or_default();
     let assignment = match assignment::sync(context, &namespace, &name, now).await {
         Ok(assignment) => assignment,
         Err(error) => {
-            return Err(report_observation_failure(&api, &name, &status_before, error, now).await);
+            return Err(report_observation_failure(&api, &name, &previous, error, now).await);
         }
     };
     if let Some(other) =
@@ -89,7 +92,7 @@ pub async fn pass(object: &MetaStoreCluster, context: &Context) -> anyhow::Resul
     let (effective, mut observed) = match observe_cluster(context, &object, now).await {
         Ok(result) => result,
         Err(error) => {
-            return Err(report_observation_failure(&api, &name, &status_before, error, now).await);
+            return Err(report_observation_failure(&api, &name, &previous, error, now).await);
         }
     };
     let other_operator = assignment.as_ref().and_then(|assignment| assignment.other_operator(now));
@@ -105,7 +108,6 @@ pub async fn pass(object: &MetaStoreCluster, context: &Context) -> anyhow::Resul
     if !matches!(decision.action, Action::Wait(_)) {
         tracing::info!(namespace, cluster = name, action = ?decision.action, why = decision.why, "acting");
     }
-    let previous = object.status.clone().unwrap_or_default();
     let is_deleting = object.metadata.deletion_timestamp.is_some();
     if decision.action.is_destructive() && !context.leadership.is_held() {
         tracing::warn!(
@@ -138,7 +140,7 @@ pub async fn pass(object: &MetaStoreCluster, context: &Context) -> anyhow::Resul
     }
     let in_progress = matches!(outcome, Ok(false));
     if !in_progress {
-        report(context, &object, &decision, outcome.as_ref().err()).await;
+        report_action(context, &object, &decision, outcome.as_ref().err()).await;
     }
     if outcome.is_ok()
         && let Some(note) = bootstrap_note(action, &observed.observation)
@@ -149,8 +151,8 @@ pub async fn pass(object: &MetaStoreCluster, context: &Context) -> anyhow::Resul
     let status = status_after(&decision, &previous, failure.as_ref(), now);
     let is_scraped = has_pod_monitor(&cluster, context.capabilities());
     context.telemetry.record_cluster(&namespace, &name, &status, is_scraped);
-    // Write the status after acting. Its messages and timestamps may change every time, so an operator that crashes
-    // after each write would otherwise never get to act.
+    // Write the status after the action. The status may differ on every reconciliation, so if it were written first, an
+    // operator that crashes after each write would never reach the action.
     let is_due = match StatusChange::between(&previous, &status) {
         StatusChange::Nothing => false,
         StatusChange::CountersOnly => counters_are_due(&object.metadata, now),
@@ -246,7 +248,7 @@ async fn report_observation_failure(
 }
 
 /// Counts the action, and publishes an Event if it is of interest to users.
-async fn report(
+async fn report_action(
     context: &Context,
     object: &MetaStoreCluster,
     decision: &Decision,
@@ -254,16 +256,16 @@ async fn report(
 ) {
     let action = &decision.action;
     context.telemetry.record_action(action_name(action), error.is_none());
-    let is_quiet = matches!(
+    let is_routine = matches!(
         action,
         Action::Wait(_)
-            | Action::ApplyStaticObjects
+            | Action::ApplySharedObjects
             | Action::SignCertificates
-            | Action::SetStart { .. }
+            | Action::SetStartMode { .. }
             | Action::UpdateIdentity(_)
             | Action::SetFinalizer { .. }
     ) || (matches!(action, Action::Promote { .. }) && error.is_some());
-    if is_quiet {
+    if is_routine {
         return;
     }
     let (kind, note) = match error {
@@ -273,9 +275,10 @@ async fn report(
     publish(context, object, kind, action_name(action), &note).await;
 }
 
-/// Returns where the first member's data came from, if this action ends its bootstrap. Its next Pod no longer says so.
+/// Returns the restore container's result if this action completes the first member's bootstrap. The result is
+/// published as an Event because it is lost when the Pod is replaced.
 fn bootstrap_note<'a>(action: &Action, observed: &'a Observation) -> Option<&'a str> {
-    let Action::SetStart { name, start: Start::Run, .. } = action else {
+    let Action::SetStartMode { name, start: StartMode::Run, .. } = action else {
         return None;
     };
     observed.member(name)?.pod.as_ref()?.restore_result.as_deref()
@@ -307,17 +310,17 @@ fn action_name(action: &Action) -> &'static str {
         Action::CreateIdentity { .. } => "CreateIdentity",
         Action::AdoptIdentity { .. } => "AdoptIdentity",
         Action::UpdateIdentity(_) => "UpdateIdentity",
-        Action::ApplyStaticObjects => "ApplyStaticObjects",
+        Action::ApplySharedObjects => "ApplySharedObjects",
         Action::SignCertificates => "SignCertificates",
         Action::CreateMember { .. } => "CreateMember",
-        Action::SetStart { .. } => "SetStart",
+        Action::SetStartMode { .. } => "SetStartMode",
         Action::Roll { .. } => "Roll",
         Action::ForceNewCluster { .. } => "ForceNewCluster",
         Action::Scale { .. } => "Scale",
         Action::Fence { .. } => "Fence",
         Action::DeleteMember { .. } => "DeleteMember",
         Action::RetireClaim { .. } => "RetireClaim",
-        Action::GrowClaim { .. } => "GrowClaim",
+        Action::ExpandVolume { .. } => "ExpandVolume",
         Action::AddLearner { .. } => "AddLearner",
         Action::Promote { .. } => "Promote",
         Action::MoveLeader { .. } => "MoveLeader",
@@ -337,10 +340,10 @@ fn action_name(action: &Action) -> &'static str {
     }
 }
 
-/// Whether the volatile numbers in the status are due for a refresh. Uses the timestamp in `managedFields`, which
+/// Whether the counters in the status are due for a refresh. Uses the timestamp in `managedFields`, which
 /// survives operator restarts.
 pub fn counters_are_due(metadata: &ObjectMeta, now: Timestamp) -> bool {
-    let written = metadata
+    let written_at = metadata
         .managed_fields
         .iter()
         .flatten()
@@ -349,20 +352,18 @@ pub fn counters_are_due(metadata: &ObjectMeta, now: Timestamp) -> bool {
                 && entry.subresource.as_deref() == Some("status")
         })
         .and_then(|entry| entry.time.as_ref());
-    // The API server's clock may be ahead of ours.
-    written.is_none_or(|written| now.duration_since(written.0) >= STATUS_INTERVAL)
+    written_at.is_none_or(|written_at| now.duration_since(written_at.0) >= STATUS_INTERVAL)
 }
 
-/// Whether an immediate retry would fail too: the API server rejected the request, or an object is in the way.
+/// Whether an immediate retry would fail too: the API server rejected the request, or a conflicting object exists.
 fn is_permanent_failure(action: &Action, error: &anyhow::Error) -> bool {
     match error.chain().find_map(|cause| cause.downcast_ref()) {
         Some(kube::Error::Api(status)) => [400, 403, 422].contains(&status.code),
         Some(_) => false,
-        None => *action == Action::ApplyStaticObjects,
+        None => *action == Action::ApplySharedObjects,
     }
 }
 
-/// Converts an error for reporting in the status.
 fn failure(error: &anyhow::Error) -> Failure {
     let forbidden = error.chain().find_map(|cause| match cause.downcast_ref() {
         Some(kube::Error::Api(status)) if status.code == 403 => Some(status.message.clone()),

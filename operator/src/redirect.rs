@@ -1,4 +1,4 @@
-//! Redirects the Service of a mirrored etcd to a MetaStore cluster during live migration, and reverts that.
+//! Redirects the source etcd's Service to a MetaStore cluster during live migration, and restores it on rollback.
 
 use std::collections::BTreeMap;
 
@@ -38,14 +38,14 @@ pub(crate) async fn redirect(
         Err(reason) => return Ok(Err(format!("the Service {name} {reason}"))),
     };
     let selector = cluster.selector();
-    // Check the selector, not the annotation: reapplying a chart restores the former but leaves the latter.
+    // Check the selector, because reapplying a Helm chart resets it while leaving our annotation in place.
     if before.selector == selector {
         return Ok(Ok(()));
     }
     let annotation = serde_json::to_string(&before).map_err(kube::Error::SerdeError)?;
     let after =
         ServiceTarget { selector, ports: before.ports.iter().map(to_member_port).collect() };
-    merge(&api, name, &change(&service, &before, &after, Some(&annotation))).await?;
+    merge(&api, name, &retarget_patch(&service, &before, &after, Some(&annotation))).await?;
     Ok(Ok(()))
 }
 
@@ -73,7 +73,7 @@ pub(crate) async fn revert(
     };
     let current = service.spec.as_ref().and_then(|spec| spec.selector.clone());
     let current = ServiceTarget { selector: current.unwrap_or_default(), ports: Vec::new() };
-    merge(&api, name, &change(&service, &current, &original, None)).await?;
+    merge(&api, name, &retarget_patch(&service, &current, &original, None)).await?;
     Ok(Ok(()))
 }
 
@@ -112,8 +112,7 @@ fn to_member_port(port: &ServicePort) -> ServicePort {
     port
 }
 
-/// Builds the merge patch that retargets a Service.
-fn change(
+fn retarget_patch(
     service: &Service,
     from: &ServiceTarget,
     to: &ServiceTarget,

@@ -76,7 +76,7 @@ pub enum Command {
         /// The cluster's namespace.
         #[arg(long, short, default_value = "default")]
         namespace: String,
-        /// The cluster.
+        /// The cluster's name.
         name: String,
         /// A spec change to preview, as a JSON merge patch: `{"replicas": 5}`.
         #[arg(long)]
@@ -89,13 +89,13 @@ pub enum Command {
 pub enum AgentCommand {
     /// Take a snapshot from a member and store it.
     Backup,
-    /// Restore an artifact in scratch space and compare its hash.
+    /// Restore a backup into a temporary directory and verify its hash.
     Verify,
-    /// Delete an artifact.
+    /// Delete a backup from the backup store.
     Delete,
-    /// Fill an empty data directory from an artifact.
+    /// Restore a backup into an empty data directory.
     Restore,
-    /// Restore the latest revision from the archive in scratch space and compare its hash.
+    /// Restore the latest revision from the archive into a temporary directory and verify its hash.
     VerifyHistory,
     /// Restore deleted keys.
     Undo,

@@ -16,7 +16,7 @@ const STUCK_AFTER: Duration = Duration::from_secs(600);
 /// Metrics of the operator.
 pub struct Telemetry {
     registry: Registry,
-    passes: HistogramVec,
+    reconcile_duration: HistogramVec,
     actions: IntCounterVec,
     is_leader: IntGauge,
     conditions: IntGaugeVec,
@@ -25,7 +25,7 @@ pub struct Telemetry {
     expected_targets: IntGaugeVec,
     started: Instant,
     /// In milliseconds since `started`.
-    last_pass_ms: AtomicU64,
+    last_attempt_ms: AtomicU64,
     last_success_ms: AtomicU64,
 }
 
@@ -36,7 +36,7 @@ impl Telemetry {
     /// Fails if a metric is invalid or registered twice, which is a bug.
     pub fn new() -> anyhow::Result<Self> {
         let registry = Registry::new();
-        let passes = HistogramVec::new(
+        let reconcile_duration = HistogramVec::new(
             HistogramOpts::new(
                 "metastore_operator_reconcile_duration_seconds",
                 "Duration of cluster reconciliations.",
@@ -74,12 +74,12 @@ impl Telemetry {
             "Members that Prometheus should discover through the PodMonitor of a cluster.",
             &[],
         )?;
-        registry.register(Box::new(passes.clone()))?;
+        registry.register(Box::new(reconcile_duration.clone()))?;
         registry.register(Box::new(actions.clone()))?;
         registry.register(Box::new(is_leader.clone()))?;
         Ok(Self {
             registry,
-            passes,
+            reconcile_duration,
             actions,
             is_leader,
             conditions,
@@ -87,7 +87,7 @@ impl Telemetry {
             last_backup,
             expected_targets,
             started: Instant::now(),
-            last_pass_ms: AtomicU64::new(0),
+            last_attempt_ms: AtomicU64::new(0),
             last_success_ms: AtomicU64::new(0),
         })
     }
@@ -98,8 +98,10 @@ impl Telemetry {
 
     /// Counts a reconciliation.
     pub fn record_reconcile(&self, duration: Duration, succeeded: bool) {
-        self.passes.with_label_values(&[outcome(succeeded)]).observe(duration.as_secs_f64());
-        self.last_pass_ms.store(self.now_ms(), Ordering::Relaxed);
+        self.reconcile_duration
+            .with_label_values(&[outcome(succeeded)])
+            .observe(duration.as_secs_f64());
+        self.last_attempt_ms.store(self.now_ms(), Ordering::Relaxed);
         if succeeded {
             self.last_success_ms.store(self.now_ms(), Ordering::Relaxed);
         }
@@ -163,7 +165,7 @@ impl Telemetry {
 
     /// Whether reconciliations are succeeding.
     pub(crate) fn is_alive(&self) -> bool {
-        let attempted = self.last_pass_ms.load(Ordering::Relaxed);
+        let attempted = self.last_attempt_ms.load(Ordering::Relaxed);
         let succeeded = self.last_success_ms.load(Ordering::Relaxed);
         attempted.saturating_sub(succeeded)
             < u64::try_from(STUCK_AFTER.as_millis()).unwrap_or(u64::MAX)

@@ -31,7 +31,7 @@ use crate::random::random_text;
 /// Requeue interval for users whose cluster is missing or not ready.
 const WAIT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Why a user is known not to match its spec. After any other error, its state is unknown.
+/// A definite reason why a user cannot be synced. Any other error leaves the user's state unknown.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
 struct Rejection {
@@ -71,8 +71,8 @@ async fn report_pending(context: &Context, user: &MetaStoreUser) -> kube::Result
     let Some((reason, message)) = user_wait_reason(user, cluster.as_ref()) else {
         return Ok(());
     };
-    let why = Rejection { reason, message };
-    report(context, user, Err(&why.into()), Timestamp::now()).await
+    let rejection = Rejection { reason, message };
+    update_status(context, user, Err(&rejection.into()), Timestamp::now()).await
 }
 
 /// Syncs a cluster's users, if the cluster is ready for that.
@@ -104,7 +104,7 @@ pub(crate) async fn sync(applier: &Applier<'_>) {
 /// namespace, name and ID.
 ///
 /// # Errors
-/// Fails if a request to the API server or the cluster fails. Errors specific to one user go into its status.
+/// Fails if a request to the API server or the cluster fails; retry later. Per-user errors go into the status.
 pub async fn sync_users(
     context: &Context,
     cluster: (&str, &str, &str),
@@ -121,18 +121,18 @@ pub async fn sync_users(
         let created_at = user.creation_timestamp().map(|time| time.0);
         (created_at, user.name_any())
     });
-    let mut known = BTreeSet::new();
+    let mut managed = BTreeSet::new();
     for user in &users {
         let name = user.login_name();
-        let outcome = if known.insert(name.clone()) {
+        let outcome = if managed.insert(name.clone()) {
             sync_user(context, user, cluster_id, client).await
         } else {
             let message = format!("an older MetaStoreUser already manages the user {name}");
             let reason = reasons::NAME_CONFLICT;
             Err(Rejection { reason, message }.into())
         };
-        report(context, user, outcome.as_ref(), now).await?;
-        // The remaining users would run into the same timeout.
+        update_status(context, user, outcome.as_ref(), now).await?;
+        // The member is unavailable, so the remaining users would fail too.
         if let Err(error) = outcome
             && let Some(CallError::Retry(_) | CallError::Unknown(_)) = error.downcast_ref()
         {
@@ -141,7 +141,7 @@ pub async fn sync_users(
     }
     for role in client.roles().await? {
         let name = role.strip_prefix(USER_ROLE_PREFIX);
-        if let Some(name) = name.filter(|name| !known.contains(*name)) {
+        if let Some(name) = name.filter(|name| !managed.contains(*name)) {
             tracing::info!(namespace, cluster = cluster_name, user = name, "removing a user");
             client.remove_user(name).await?;
         }
@@ -166,7 +166,7 @@ async fn sync_user(
     }
     let secret = secret(context, user, &name).await?;
     let Some(password) = secret_text(&secret, "password") else {
-        let message = format!("the Secret {} has no key password", secret.name_any());
+        let message = format!("the Secret {} has no `password` key", secret.name_any());
         let reason = reasons::SECRET_NOT_FOUND;
         return Err(Rejection { reason, message }.into());
     };
@@ -177,8 +177,10 @@ async fn sync_user(
     let applied = user.status.as_ref();
     let applied = applied.and_then(|status| status.password.as_ref());
     let permissions: Vec<_> = user.spec.permissions.iter().map(permission).collect();
-    let has_password = applied == Some(&desired);
-    for change in user_changes(&name, &permissions, &user.spec.roles, has_password, &observed) {
+    let is_password_current = applied == Some(&desired);
+    for change in
+        user_changes(&name, &permissions, &user.spec.roles, is_password_current, &observed)
+    {
         tracing::info!(user = name, ?change, "changing a user");
         client.change_user(&name, &password, &change).await?;
     }
@@ -203,8 +205,8 @@ async fn secret(context: &Context, user: &MetaStoreUser, name: &str) -> anyhow::
         owner_references: Some(user.owner_ref(&()).into_iter().collect()),
         ..Default::default()
     };
-    let texts = [("username", name.to_owned()), ("password", random_text(PASSWORD_LENGTH))];
-    let object = secret_object(metadata, &texts);
+    let entries = [("username", name.to_owned()), ("password", random_text(PASSWORD_LENGTH))];
+    let object = secret_object(metadata, &entries);
     Ok(api.create(&PostParams::default(), &object).await?)
 }
 
@@ -220,7 +222,7 @@ fn permission(permission: &UserPermission) -> (KeyRange, Access) {
 }
 
 /// Writes the status of a user, if it has changed.
-async fn report(
+async fn update_status(
     context: &Context,
     user: &MetaStoreUser,
     outcome: Result<&AppliedPassword, &anyhow::Error>,

@@ -23,12 +23,12 @@ pub(crate) fn waiting_reason(pod: &Pod) -> Option<String> {
     if let Some(condition) = unscheduled.next() {
         return condition.message.clone().or(condition.reason.clone());
     }
-    let first = status.init_container_statuses.iter().flatten();
-    let then = status.container_statuses.iter().flatten();
-    first.chain(then).find_map(container_waiting_reason)
+    let init_containers = status.init_container_statuses.iter().flatten();
+    let containers = status.container_statuses.iter().flatten();
+    init_containers.chain(containers).find_map(container_waiting_reason)
 }
 
-/// Like [`waiting_reason`], but adds the latest warning Event during setup, such as a missing volume.
+/// Like [`waiting_reason`], but during container setup also appends the latest warning Event, such as a failed mount.
 pub(crate) async fn detailed_waiting_reason(client: &Client, pod: &Pod) -> Option<String> {
     let reason = waiting_reason(pod)?;
     if !is_setup_reason(&reason) {
@@ -48,15 +48,15 @@ fn container_waiting_reason(container: &ContainerStatus) -> Option<String> {
     let terminated = terminated.and_then(|state| state.terminated.as_ref());
     // With a reason such as OOMKilled, the last output is unrelated to the cause.
     let cause =
-        terminated.and_then(|end| end.reason.as_deref()).filter(|reason| *reason != "Error");
-    let output = cause.or(terminated.and_then(|end| end.message.as_deref()));
+        terminated.and_then(|exit| exit.reason.as_deref()).filter(|reason| *reason != "Error");
+    let output = cause.or(terminated.and_then(|exit| exit.message.as_deref()));
     let output = output.filter(|text| !text.is_empty());
     let Some(text) = output.or(waiting.message.as_deref()) else {
         return Some(reason);
     };
     let length = text.chars().count();
-    let end: String = text.chars().skip(length.saturating_sub(MAX_MESSAGE_CHARS)).collect();
-    Some(format!("{reason}: {}", end.trim()))
+    let tail: String = text.chars().skip(length.saturating_sub(MAX_MESSAGE_CHARS)).collect();
+    Some(format!("{reason}: {}", tail.trim()))
 }
 
 /// Returns the latest warning Event for an object, such as a quota rejecting a Job's Pods. This is best effort: `None`
@@ -71,10 +71,10 @@ where
     let listed = events.list(&ListParams::default().fields(&selector)).await;
     let listed = listed.inspect_err(|error| tracing::debug!(%error, "failed to list Events"));
     let time = |event: &Event| {
-        let of_series = event.series.as_ref().map(|series| series.last_observed_time.0);
+        let last_observed = event.series.as_ref().map(|series| series.last_observed_time.0);
         let last = event.deprecated_last_timestamp.as_ref().map(|time| time.0);
         let first = event.event_time.as_ref().map(|time| time.0);
-        of_series.max(last).max(first)
+        last_observed.max(last).max(first)
     };
     let all = listed.ok()?.items.into_iter();
     // Scheduling failures show in the Pod's own status, so these Events are redundant or outdated.

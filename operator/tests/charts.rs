@@ -14,8 +14,7 @@ use serde_json::Value;
 
 const DIGEST: &str = "sha256:0000000000000000000000000000000000000000000000000000000000000000";
 
-/// Longer diffs are truncated.
-const DIFFERENCE_LINES_MAX: usize = 400;
+const MAX_DIFF_LINES: usize = 400;
 
 /// Returns each chart with an override for each of its values, in `--set-json` syntax.
 fn charts() -> Vec<(&'static str, Vec<(&'static str, String)>)> {
@@ -232,10 +231,10 @@ fn difference(before: &str, after: &str) -> String {
         counts
     };
     let lines = |sign: char, text: &str, other: &str| {
-        let mut spare = count(other);
+        let mut unmatched = count(other);
         let mut lines = Vec::new();
         for line in text.lines() {
-            match spare.get_mut(line) {
+            match unmatched.get_mut(line) {
                 Some(left) if *left > 0 => *left -= 1,
                 _ => lines.push(format!("{sign} {line}\n")),
             }
@@ -245,10 +244,10 @@ fn difference(before: &str, after: &str) -> String {
     lines('-', before, after) + &lines('+', after, before)
 }
 
-/// Truncates a diff. The dashboard is long and has its own file anyway.
+/// Truncates long diffs, such as the dashboard's, to keep the snapshots readable.
 fn truncate(difference: &str) -> String {
     let lines: Vec<_> = difference.lines().collect();
-    let more = lines.len().saturating_sub(DIFFERENCE_LINES_MAX);
+    let more = lines.len().saturating_sub(MAX_DIFF_LINES);
     let mut text = lines[..lines.len() - more].join("\n") + "\n";
     if more > 0 {
         text += &format!("({more} more lines)\n");
@@ -296,8 +295,8 @@ fn every_chart_value_changes_the_rendered_output() {
         let mut all = Vec::new();
         paths(&values(chart), "", false, &mut all);
         let is_covered = |path: &String| {
-            let of = |name: &str| path == name || path.starts_with(&format!("{name}."));
-            changes.iter().any(|(name, _)| of(name) || name.starts_with(&format!("{path}.")))
+            let is_under = |name: &str| path == name || path.starts_with(&format!("{name}."));
+            changes.iter().any(|(name, _)| is_under(name) || name.starts_with(&format!("{path}.")))
         };
         let missing: Vec<_> = all.iter().filter(|path| !is_covered(path)).collect();
         assert!(missing.is_empty(), "{chart}: untested values {missing:?}");
@@ -332,7 +331,8 @@ fn unknown_values_are_rejected_at_every_level() {
     }
 }
 
-/// `kubectl metastore plan` runs in the operator's container without its arguments, yet must decide the same way.
+/// `kubectl metastore plan` inherits the operator container's environment but not its arguments, so every setting that
+/// affects decisions must be an environment variable.
 #[test]
 #[ignore = "needs external tools"]
 fn operator_arguments_do_not_affect_decisions() {
@@ -352,7 +352,7 @@ fn operator_arguments_do_not_affect_decisions() {
 #[test]
 fn chart_files_are_up_to_date_copies() {
     let definitions = fs::read_dir(root().join("crds")).unwrap().map(|entry| entry.unwrap().path());
-    let definitions = definitions.filter(|path| path.extension().is_some_and(|end| end == "yaml"));
+    let definitions = definitions.filter(|path| path.extension().is_some_and(|ext| ext == "yaml"));
     let monitoring = ["dashboard.json", "rules.yaml", "operator-rules.yaml"]
         .map(|name| (root().join("docs/monitoring").join(name), "metastore-operator"));
     for (source, chart) in
@@ -360,7 +360,7 @@ fn chart_files_are_up_to_date_copies() {
     {
         let copy =
             root().join("charts").join(chart).join("files").join(source.file_name().unwrap());
-        assert!(!copy.is_symlink(), "{} is a link", copy.display());
+        assert!(!copy.is_symlink(), "{} is a symlink", copy.display());
         let is_fresh = fs::read(&copy).ok() == Some(fs::read(&source).unwrap());
         assert!(is_fresh, "{} is stale: run `make fix`", copy.display());
     }
@@ -395,7 +395,7 @@ fn alerts_link_to_existing_runbooks() {
         // Another test checks the runbooks of member alerts.
         let is_explained = page.contains(&format!("`{alert}`"))
             || member_rules.contains(&format!("- alert: {alert}\n"));
-        assert!(is_explained, "{alert} is not on the page");
+        assert!(is_explained, "{alert} has no runbook");
     }
 }
 

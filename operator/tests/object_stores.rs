@@ -81,7 +81,7 @@ fn install_dir() -> PathBuf {
     PathBuf::from(text.lines().last().unwrap())
 }
 
-/// Input of a Job: a store, and the environment variables from its Secret.
+/// Input of a Job: a backup store, and the environment variables from its Secret.
 struct Target {
     store: Value,
     secret: Vec<(&'static str, String)>,
@@ -96,15 +96,15 @@ struct LocalJob<'a> {
 
 impl LocalJob<'_> {
     /// Runs the Job and returns its termination message, as `Err` if it failed.
-    fn run(&self, what: &str) -> Result<String, String> {
-        let scratch = self.dir.join(format!("scratch-{what}"));
+    fn run(&self, command: &str) -> Result<String, String> {
+        let scratch = self.dir.join(format!("scratch-{command}"));
         fs::create_dir_all(&scratch).unwrap();
         let message = self.dir.join("message");
         let mut settings = self.settings.clone();
         settings["store"] = self.target.store.clone();
         settings["scratchDirectory"] = json!(scratch);
         let output = Command::new(env!("CARGO_BIN_EXE_metastore-operator"))
-            .args(["agent", what])
+            .args(["agent", command])
             .env("METASTORE_AGENT_SETTINGS", settings.to_string())
             .env("METASTORE_TERMINATION_LOG", &message)
             .env("METASTORE_UTILITY", subject().path().with_file_name("metastoreutl"))
@@ -138,18 +138,18 @@ async fn digests(client: &Client) -> Vec<String> {
     for (prefix, count) in [("key", 20), ("large", LARGE_KEYS)] {
         for number in 0..count {
             let key = format!("{prefix}/{number:02}");
-            let (pair, _) = client.get(key.clone()).await.unwrap();
-            let pair = pair.unwrap_or_else(|| panic!("{key} is not there"));
-            all.push(format!("{key} {:x?}", Sha256::digest(&pair.value)));
+            let (kv, _) = client.get(key.clone()).await.unwrap();
+            let kv = kv.unwrap_or_else(|| panic!("{key} is missing"));
+            all.push(format!("{key} {:x?}", Sha256::digest(&kv.value)));
         }
     }
     all
 }
 
 /// Creates, verifies, restores and deletes a backup, and checks the errors for bad paths and credentials.
-async fn back_up_and_restore(target: Target, wrong: Target) {
+async fn back_up_and_restore(target: Target, unauthorized: Target) {
     let dir = tempfile::tempdir().unwrap();
-    let (member, desired) = populated_member().await;
+    let (member, expected) = populated_member().await;
     let mut job = LocalJob {
         target: &target,
         dir: dir.path(),
@@ -166,18 +166,18 @@ async fn back_up_and_restore(target: Target, wrong: Target) {
     let verified = job.run("verify").unwrap();
     assert!(verified.contains("matches the live data"), "{verified}");
 
-    assert_restores(&job, &desired).await;
+    assert_restores(&job, &expected).await;
 
-    // A missing artifact, and missing permissions.
+    // Verification fails for a missing artifact and for invalid credentials.
     job.settings["artifact"] = json!("default/example/1/second.db");
     let missing = job.run("verify").unwrap_err();
     assert!(missing.contains("has no manifest"), "{missing}");
     job.settings["artifact"] = json!("default/example/1/first.db");
-    job.target = &wrong;
+    job.target = &unauthorized;
     let denied = job.run("verify").unwrap_err();
     assert!(!denied.is_empty());
     job.target = &target;
-    job.run("verify").expect("the right credentials are still good");
+    job.run("verify").expect("valid credentials still work");
 
     job.run("delete").unwrap();
     job.run("delete").expect("deletion is idempotent");
@@ -186,7 +186,7 @@ async fn back_up_and_restore(target: Target, wrong: Target) {
 }
 
 /// Runs the restore init container, starts a member on its output and checks the data.
-async fn assert_restores(job: &LocalJob<'_>, desired: &[String]) {
+async fn assert_restores(job: &LocalJob<'_>, expected: &[String]) {
     let builder = MemberBuilder::new(subject());
     let data = job.dir.join("volume/data");
     fs::create_dir_all(data.parent().unwrap()).unwrap();
@@ -207,11 +207,11 @@ async fn assert_restores(job: &LocalJob<'_>, desired: &[String]) {
     let again = restore.run("restore").unwrap();
     assert!(again.contains("nothing is restored"), "{again}");
     let member = builder.data_dir(&data).start().await;
-    assert_eq!(digests(&member.client()).await, desired);
+    assert_eq!(digests(&member.client()).await, expected);
 }
 
 /// Creates a data directory for versitygw, in which each subdirectory is a bucket.
-fn buckets() -> TempDir {
+fn s3_data_dir() -> TempDir {
     let dir = tempfile::tempdir().unwrap();
     fs::create_dir_all(dir.path().join("data/backups")).unwrap();
     dir
@@ -220,7 +220,7 @@ fn buckets() -> TempDir {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs object stores: run `make e2e-object-stores`"]
 async fn backups_in_s3() {
-    let dir = buckets();
+    let dir = s3_data_dir();
     let port = free_port();
     let address = format!("127.0.0.1:{port}");
     let arguments = ["--port", &address, "posix", "data"];
@@ -234,12 +234,12 @@ async fn backups_in_s3() {
             ("AWS_SECRET_ACCESS_KEY", secret.into()),
         ],
     };
-    let (right, wrong) = (target("secret-secret"), target("guessed-guess"));
-    back_up_and_restore(right, wrong).await;
+    let (authorized, unauthorized) = (target("secret-secret"), target("guessed-guess"));
+    back_up_and_restore(authorized, unauthorized).await;
 }
 
 /// Starts Azurite with a `backups` container. Returns the server and its port.
-async fn azure(dir: &Path) -> (Server, u16) {
+async fn start_azurite(dir: &Path) -> (Server, u16) {
     let port = free_port();
     let port_text = port.to_string();
     let arguments =
@@ -253,7 +253,7 @@ async fn azure(dir: &Path) -> (Server, u16) {
 #[ignore = "needs object stores: run `make e2e-object-stores`"]
 async fn backups_in_azure() {
     let dir = tempfile::tempdir().unwrap();
-    let (_server, port) = azure(dir.path()).await;
+    let (_server, port) = start_azurite(dir.path()).await;
     let target = |key: &str| Target {
         store: json!({"azure": {
             "account": AZURE_ACCOUNT, "container": "backups", "prefix": "a/b",
@@ -261,17 +261,17 @@ async fn backups_in_azure() {
         }}),
         secret: vec![("AZURE_STORAGE_ACCOUNT_KEY", key.into())],
     };
-    let guessed = AZURE_KEY.replace("Eby8", "Ebz8");
-    back_up_and_restore(target(AZURE_KEY), target(&guessed)).await;
+    let wrong_key = AZURE_KEY.replace("Eby8", "Ebz8");
+    back_up_and_restore(target(AZURE_KEY), target(&wrong_key)).await;
 }
 
-/// `make e2e-undo` covers S3.
+/// The equivalent test for S3 is part of `make e2e-undo`.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs object stores: run `make e2e-object-stores`"]
 async fn two_archivers_write_one_history_to_azure() {
     let dir = tempfile::tempdir().unwrap();
-    let (_server, port) = azure(dir.path()).await;
-    let (member, desired) = populated_member().await;
+    let (_server, port) = start_azurite(dir.path()).await;
+    let (member, expected) = populated_member().await;
     let command = |arguments: &[&str]| {
         let mut command = Command::new(subject().path().with_file_name("metastore-history"));
         command.args(arguments).current_dir(dir.path()).envs([
@@ -308,7 +308,7 @@ async fn two_archivers_write_one_history_to_azure() {
     client.kv.clone().compact(pb::CompactionRequest { revision, physical: true }).await.unwrap();
     let undo = command(&["undo", "prefix=", "--from=az://backups/a", "--yes"]).output().unwrap();
     assert!(undo.status.success(), "{undo:?}");
-    assert_eq!(digests(&client).await, desired);
+    assert_eq!(digests(&client).await, expected);
 }
 
 /// Creates a blob container, using Shared Key authorization.
@@ -330,11 +330,11 @@ async fn create_container(port: u16, name: &str) {
          authorization: SharedKey {AZURE_ACCOUNT}:{signature}\r\n\r\n"
     )
     .unwrap();
-    let response = exchange(&address, &request).await;
+    let response = send_http(&address, &request).await;
     assert!(response.starts_with("HTTP/1.1 201"), "{response}");
 }
 
-async fn exchange(address: &str, request: &str) -> String {
+async fn send_http(address: &str, request: &str) -> String {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     let mut stream = tokio::net::TcpStream::connect(address).await.unwrap();
     stream.write_all(request.as_bytes()).await.unwrap();

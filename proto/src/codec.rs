@@ -9,7 +9,7 @@ use tonic_prost::{ProstCodec, ProstDecoder, ProstEncoder};
 /// Initial size of a call's encode and decode buffers. tonic's default of 8 KiB each is more than a small put or get
 /// needs in total. Larger messages grow the buffer.
 const BUFFER_BYTES: usize = 512;
-/// A stream hands its buffer to HTTP/2 when it holds this much.
+/// The size at which a stream's encode buffer is flushed to HTTP/2.
 const YIELD_BYTES: usize = 32 * 1024;
 
 /// [`ProstCodec`] with small initial buffers.

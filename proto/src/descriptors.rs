@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use prost_reflect::{DescriptorPool, FieldDescriptor, MessageDescriptor, MethodDescriptor};
 
 /// Fields that hold credentials or user data.
-const SECRETS: [&str; 7] = [
+const SECRET_FIELDS: [&str; 7] = [
     "value",
     "blob",
     "password",
@@ -37,7 +37,7 @@ pub fn method(path: &str) -> Option<MethodDescriptor> {
 
 /// Whether this field must be redacted in logs.
 pub fn is_secret(field: &FieldDescriptor) -> bool {
-    SECRETS.contains(&field.name())
+    SECRET_FIELDS.contains(&field.name())
 }
 
 #[cfg(test)]
@@ -46,7 +46,7 @@ mod tests {
     use crate::rpc::{self, CallType, Rpc};
 
     #[test]
-    fn the_table_of_rpcs_has_every_method() {
+    fn rpc_table_lists_every_method() {
         for service in POOL.services() {
             for method in service.methods() {
                 let path = format!("/{}/{}", service.full_name(), method.name());

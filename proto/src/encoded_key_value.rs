@@ -14,7 +14,7 @@ use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, encode
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct EncodedKeyValue(pub Bytes);
 
-/// The fields of a `mvccpb.KeyValue`. Numbers are those of etcd's `kv.proto`.
+/// The fields of a `mvccpb.KeyValue`. Field numbers match etcd's `kv.proto`.
 #[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
 pub struct KeyValue {
     /// The key, never empty.
@@ -26,7 +26,7 @@ pub struct KeyValue {
     /// Revision of the key's last change.
     #[prost(int64, tag = "3")]
     pub mod_revision: i64,
-    /// Changes since the creation; 1 for a new key, 0 for a deleted one.
+    /// 1 for a new key, incremented by each put, and 0 for a deleted key.
     #[prost(int64, tag = "4")]
     pub version: i64,
     /// The value; may be empty.
@@ -62,7 +62,7 @@ impl prost::Message for EncodedKeyValue {
         buf: &mut impl Buf,
         ctx: DecodeContext,
     ) -> Result<(), DecodeError> {
-        // Decode through the ordinary type: this direction is only used by clients and tests.
+        // Re-encoding for each field is slow, but reads served from the store never take this path.
         let mut fields: KeyValue = prost::Message::decode(self.0.clone())?;
         fields.merge_field(tag, wire_type, buf, ctx)?;
         self.0 = prost::Message::encode_to_vec(&fields).into();
@@ -78,7 +78,7 @@ impl prost::Message for EncodedKeyValue {
     }
 }
 
-/// Reads one field of an encoded `KeyValue` without decoding the others; `None` when absent.
+/// Reads one `bytes` field of an encoded `KeyValue` without decoding the others; `None` when absent.
 pub fn encoded_field_bytes(mut encoded: &[u8], wanted_tag: u32) -> Option<&[u8]> {
     while encoded.has_remaining() {
         let (tag, wire_type) = decode_key(&mut encoded).ok()?;
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_encoded_record_survives_a_round_trip_inside_another_message() {
+    fn encoded_record_round_trips_as_a_nested_message() {
         let fields = KeyValue {
             key: "k".into(),
             create_revision: 2,
@@ -125,10 +125,10 @@ mod tests {
             prev_kv: None,
         };
         let bytes = prost::Message::encode_to_vec(&event);
-        let back: crate::mvccpb::Event =
+        let decoded: crate::mvccpb::Event =
             prost::Message::decode(bytes.as_slice()).expect("just encoded");
-        assert_eq!(back, event);
-        let kv = back.kv.expect("kv was set");
+        assert_eq!(decoded, event);
+        let kv = decoded.kv.expect("kv was set");
         assert_eq!(kv.decode().expect("valid"), fields);
         assert_eq!(encoded_field_bytes(&kv.0, 1), Some(&b"k"[..]));
         assert_eq!(encoded_field_bytes(&kv.0, 5).map(<[u8]>::len), Some(300));

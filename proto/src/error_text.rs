@@ -36,14 +36,14 @@ macro_rules! etcd_errors {
             /// Every error, for tests and the reference page.
             pub const ALL: &'static [Self] = &[$(Self::$name,)*];
 
-            /// The gRPC code that etcd sends with it.
+            /// The gRPC code that etcd sends for this error.
             pub const fn code(self) -> Code {
                 match self {
                     $(Self::$name => Code::$code,)*
                 }
             }
 
-            /// The exact text that etcd sends with it.
+            /// The exact text that etcd sends for this error.
             pub const fn text(self) -> &'static str {
                 match self {
                     $(Self::$name => $text,)*
@@ -132,7 +132,7 @@ etcd_errors! {
     AuthFailed = InvalidArgument, "etcdserver: authentication failed, invalid user ID or password";
     /// A request to grant a permission does not contain one.
     PermissionNotGiven = InvalidArgument, "etcdserver: permission not given";
-    /// The user may not do this.
+    /// The user lacks the required permission.
     PermissionDenied = PermissionDenied, "etcdserver: permission denied";
     /// The user does not have the role being revoked.
     RoleNotGranted = FailedPrecondition, "etcdserver: role is not granted to the user";

@@ -13,7 +13,7 @@ const HOUR: i128 = 60 * MINUTE;
 ///
 /// # Errors
 ///
-/// `parse error` for any invalid input, as in Go's flag package.
+/// [`ParseError::Syntax`], even on overflow, as in Go's flag package: fix the input.
 pub fn parse_duration(text: &str) -> Result<i64, ParseError> {
     let (negative, mut rest) = match text.as_bytes().first() {
         Some(b'-') => (true, &text[1..]),
@@ -45,13 +45,10 @@ pub fn parse_duration(text: &str) -> Result<i64, ParseError> {
             "h" => HOUR,
             _ => return Err(ParseError::Syntax),
         };
-        // Eighteen digits of a whole number of hours already overflow; more would overflow i128.
-        if whole.len() > 18 {
-            return Err(ParseError::Syntax);
-        }
-        let whole: i128 =
+        let whole: u64 =
             if whole.is_empty() { 0 } else { whole.parse().map_err(|_| ParseError::Syntax)? };
-        total += whole * unit;
+        total +=
+            i128::from(u64::try_from(i128::from(whole) * unit).map_err(|_| ParseError::Syntax)?);
         let mut scale = unit;
         for digit in fraction.bytes().take(18) {
             scale /= 10;
@@ -100,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_read_as_go_reads_them() {
+    fn durations_parse_as_in_go() {
         for (text, nanoseconds) in [
             ("0", 0),
             ("0s", 0),
@@ -120,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_are_written_as_go_writes_them() {
+    fn durations_format_as_in_go() {
         for (nanoseconds, text) in [
             (0, "0s"),
             (1, "1ns"),

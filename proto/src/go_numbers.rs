@@ -1,6 +1,6 @@
 //! Booleans and integers, parsed as by Go's flag package.
 
-/// An invalid number, boolean or duration, with the texts of Go's flag package.
+/// An invalid number, boolean or duration, with the error messages of Go's flag package.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum ParseError {
@@ -14,7 +14,7 @@ pub enum ParseError {
 ///
 /// # Errors
 ///
-/// `parse error` for any invalid input, as in Go's flag package.
+/// [`ParseError::Syntax`]: fix the input.
 pub fn parse_boolean(text: &str) -> Result<bool, ParseError> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
@@ -27,7 +27,7 @@ pub fn parse_boolean(text: &str) -> Result<bool, ParseError> {
 ///
 /// # Errors
 ///
-/// `parse error`, or `value out of range`.
+/// [`ParseError::Syntax`], or [`ParseError::Range`] on overflow: fix the input.
 pub fn parse_unsigned(text: &str) -> Result<u64, ParseError> {
     let lower = text.to_ascii_lowercase();
     let (digits, radix) = match lower.as_str() {
@@ -53,7 +53,7 @@ pub fn parse_unsigned(text: &str) -> Result<u64, ParseError> {
 ///
 /// # Errors
 ///
-/// `parse error`, or `value out of range`.
+/// [`ParseError::Syntax`], or [`ParseError::Range`] on overflow: fix the input.
 pub fn parse_signed(text: &str) -> Result<i64, ParseError> {
     let (sign, digits) = match text.as_bytes().first() {
         Some(b'-') => (-1, &text[1..]),
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_read_as_by_go() {
+    fn numbers_parse_as_in_go() {
         for (text, number) in [
             ("0", 0),
             ("10", 10),

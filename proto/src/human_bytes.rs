@@ -26,7 +26,7 @@ mod tests {
     use super::human_bytes;
 
     #[test]
-    fn sizes_are_those_of_etcd() {
+    fn sizes_format_as_in_etcd() {
         for (bytes, text) in [
             (0, "0 B"),
             (9, "9 B"),

@@ -1,4 +1,4 @@
-//! Raft's numbers as distinct types, so that one cannot be passed for another. Messages and files hold plain integers.
+//! Newtypes for Raft terms, log indexes and member ids. Wire and disk formats use plain integers.
 
 use std::fmt;
 
@@ -25,3 +25,12 @@ newtype!(
     LogIndex,
     "The index of a Raft log entry. It counts from 0, while etcd's API counts from 1."
 );
+newtype!(MemberId, "The id of a cluster member. etcd prints it in hexadecimal: use `{:x}`.");
+newtype!(MemberId: LowerHex);
+
+impl crate::internal::MemberRecord {
+    /// The member's id.
+    pub const fn id(&self) -> MemberId {
+        MemberId(self.id)
+    }
+}

@@ -1,4 +1,4 @@
-//! How often clients may ping.
+//! The minimum interval between a client's gRPC keepalive pings.
 
 use std::time::Duration;
 

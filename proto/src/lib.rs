@@ -17,9 +17,9 @@ mod go_numbers;
 mod human_bytes;
 mod ids;
 mod keep_alive;
-#[cfg(feature = "services")]
 pub mod mirror_stage;
 mod request_error;
+#[cfg(feature = "services")]
 pub mod retry;
 pub mod rpc;
 pub mod storage_status;
@@ -28,7 +28,7 @@ pub mod version;
 pub use go_duration::{format_duration, parse_duration};
 pub use go_numbers::{ParseError, parse_boolean, parse_signed, parse_unsigned};
 pub use human_bytes::human_bytes;
-pub use ids::{LogIndex, Term};
+pub use ids::{LogIndex, MemberId, Term};
 pub use keep_alive::ping_interval;
 pub use request_error::RequestError;
 

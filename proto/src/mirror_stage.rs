@@ -1,10 +1,10 @@
-//! The values of `MirrorStatusResponse.stage`. It is empty if the cluster has never mirrored another one.
+//! The values of `MirrorStatusResponse.stage`. The field is empty if the cluster has never mirrored another one.
 
-/// The other cluster is authoritative.
+/// The source cluster is authoritative.
 pub const MIRRORING: &str = "mirroring";
 /// Writes are paused until this cluster is authoritative.
 pub const CUTTING_OVER: &str = "cutting over";
-/// Writes are paused until the other cluster is authoritative.
+/// Writes are paused until the source cluster is authoritative.
 pub const ROLLING_BACK: &str = "rolling back";
 /// This cluster has cut over.
 pub const AUTHORITATIVE: &str = "authoritative";

@@ -1,7 +1,7 @@
 //! The retry policy: which calls are retried on another member, and after which errors.
 //!
-//! A client cannot tell whether a lost write was applied, so only idempotent calls are retried. A call rejected by
-//! a learner had no effect and can always be retried. clientv3 does the same.
+//! A client cannot tell whether an unacknowledged write was applied, so only idempotent calls are retried. A call
+//! rejected by a learner had no effect and can always be retried. clientv3 does the same.
 
 use tonic::{Code, Status};
 

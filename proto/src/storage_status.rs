@@ -1,9 +1,9 @@
 //! How a member reports the state of its storage in `StatusResponse.errors`.
 
-/// Prefix of the entry of a member whose storage is corrupt. It still votes, and serves what it can read.
+/// Error prefix for corrupt storage. The member still votes, and serves what it can read.
 pub const CORRUPT: &str = "metastore: storage is corrupt";
 
-/// Prefix of the entry of a member that is rebuilding its storage from the other members.
+/// Error prefix for a member that is rebuilding its storage from the other members.
 pub const REPAIRING: &str = "metastore: storage is being repaired";
 
 /// Whether the status errors report neither corruption nor a repair.

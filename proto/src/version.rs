@@ -23,7 +23,7 @@ pub const GIT_SHA: &str = match option_env!("METASTORE_GIT_SHA") {
 
 /// The OS and architecture in Go's notation, for example `linux/amd64`.
 ///
-/// Scripts compare it against tables that only have Go's names.
+/// Scripts written for etcd only recognize Go's names.
 #[must_use]
 pub fn go_platform() -> String {
     let system = match std::env::consts::OS {
@@ -61,7 +61,7 @@ pub struct Version {
 }
 
 impl Version {
-    /// The version of a cluster whose members are not all known; etcd's `MinClusterVersion`.
+    /// The cluster version until every member's version is known; etcd's `MinClusterVersion`.
     pub const OLDEST: Self = Self::new(3, 0);
 
     /// `major.minor.0`.
@@ -69,13 +69,13 @@ impl Version {
         Self { major, minor, patch: 0 }
     }
 
-    /// Drops the patch, as in a cluster version.
+    /// Sets the patch version to 0, as in a cluster version.
     #[must_use]
     pub const fn of_cluster(self) -> Self {
         Self::new(self.major, self.minor)
     }
 
-    /// `major.minor`, as used in Downgrade responses and the log.
+    /// `major.minor`, as used in Downgrade responses and log messages.
     pub fn short(self) -> String {
         format!("{}.{}", self.major, self.minor)
     }

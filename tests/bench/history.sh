@@ -141,19 +141,19 @@ outage() {
     lost=$(revision)
     kill -KILL "$archiver" "${members[@]}"
     archived=$(metastore-history status --from="$bucket" -w json | jq '.timelines[-1].revision')
-    metastore-history export --from="$bucket" --scratch-dir="$work" "$work/moment.db"
+    metastore-history export --from="$bucket" --scratch-dir="$work" "$work/exported.db"
     echo "all members and the archiver were killed: the last $(((lost - archived) * 2)) ms of puts are missing"
     clean
 }
 
 restore() {
-    local moment start
+    local restore_point start
     start_members 1
     pods() { load fill --endpoints "$ETCDCTL_ENDPOINTS" --batch 10 --objects protobuf --keys 500000 >/dev/null; }
     pods
     start_archiver --interval=1s
     pods
-    moment=$(revision)
+    restore_point=$(revision)
     metastorectl del --prefix bench/000000000000000000 >/dev/null
     eventually is_archived
     stop "$archiver" "${members[@]}"
@@ -161,9 +161,9 @@ restore() {
     echo "the archive takes $(du -sh "$work/archive" | cut -f1)"
 
     start=$SECONDS
-    metastore-history export --from="$work/archive" --at="$moment" --scratch-dir="$work" "$work/moment.db"
-    echo "exported after $((SECONDS - start)) s: $(du -h "$work/moment.db" | cut -f1)"
-    metastoreutl snapshot restore "$work/moment.db" --data-dir "$work/data-1" --name 1 \
+    metastore-history export --from="$work/archive" --at="$restore_point" --scratch-dir="$work" "$work/exported.db"
+    echo "exported after $((SECONDS - start)) s: $(du -h "$work/exported.db" | cut -f1)"
+    metastoreutl snapshot restore "$work/exported.db" --data-dir "$work/data-1" --name 1 \
         --initial-cluster 1=http://127.0.0.1:23901 --initial-advertise-peer-urls http://127.0.0.1:23901 2>>"$work/restore.log"
     start_members 1
     echo "a member serves $(metastorectl get --prefix bench/ --limit 1 -w json | jq .count) Pods after $((SECONDS - start)) s"

@@ -27,7 +27,7 @@ source .ci/scripts/environment.sh release
 cargo build --release --package metastore-bench --package metastore-server
 server=${METASTORE_BENCH_SERVER:-$target/release/metastore}
 
-page=(--page "$root/docs/performance.md" --second-opinion "$etcd_bin/benchmark")
+page=(--page "$root/docs/performance.md" --etcd-benchmark "$etcd_bin/benchmark")
 for argument in "$@"; do
   case $argument in
     # A partial table must not replace the whole one.

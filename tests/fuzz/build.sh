@@ -16,4 +16,4 @@ export RUSTFLAGS="--cfg fuzzing -Ccodegen-units=1 \
 -Cllvm-args=-sanitizer-coverage-pc-table \
 -Cllvm-args=-sanitizer-coverage-trace-compares"
 # An explicit target keeps build scripts and proc macros from being instrumented.
-cargo build --bins --target "$(rustc -vV | sed -n 's/^host: //p')" "$@"
+cargo build --bins --target-dir target --target "$(rustc -vV | sed -n 's/^host: //p')" "$@"

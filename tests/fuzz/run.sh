@@ -6,6 +6,7 @@
 set -euo pipefail
 
 cd "$(dirname "${BASH_SOURCE[0]}")"
+source ../../.ci/scripts/environment.sh
 binaries=target/$(rustc -vV | sed -n 's/^host: //p')/debug
 targets=("$@")
 [ $# -gt 0 ] || targets=(gateway_json request_message options bolt_file log x509 http2)
@@ -16,7 +17,9 @@ for target in "${targets[@]}"; do
     new_inputs=target/corpus/$target
     mkdir -p "$seeds" "$new_inputs"
     echo "fuzz: $target for ${SECONDS_EACH:-600} s"
-    "$binaries/fuzz_$target" -max_total_time="${SECONDS_EACH:-600}" -max_len=32768 -timeout=10 -rss_limit_mb=1024 \
+    dictionary=()
+    [ ! -f "$target.dict" ] || dictionary=("-dict=$target.dict")
+    "$binaries/fuzz_$target" "${dictionary[@]}" -max_total_time="${SECONDS_EACH:-600}" -max_len=32768 -timeout=10 -rss_limit_mb=1024 \
         -len_control=20 -entropic_scale_per_exec_time=1 -artifact_prefix="target/failures/$target-" -print_final_stats=1 "$new_inputs" "$seeds" \
         2>"target/$target.log" || { tail -n 40 "target/$target.log" >&2; exit 1; }
     grep -E "^stat::number_of_executed_units|cov:" "target/$target.log" | tail -n 2

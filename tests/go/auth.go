@@ -111,9 +111,9 @@ func authentication(ctx context.Context, c *check) {
 	// Disabling and re-enabling auth drops all tokens, but clients keep working.
 	_, err = root.AuthDisable(ctx)
 	c.ok("disable", err)
-	_, err = c.client.Put(ctx, c.prefix+"anybody", "1")
+	_, err = c.client.Put(ctx, c.prefix+"anonymous", "1")
 	c.ok("put while authentication is off", err)
-	_, err = alice.Put(ctx, c.prefix+"anybody", "2")
+	_, err = alice.Put(ctx, c.prefix+"anonymous", "2")
 	c.ok("put while authentication is off", err)
 	_, err = c.client.AuthEnable(ctx)
 	c.ok("enable again", err)
@@ -169,12 +169,12 @@ func expiry(ctx context.Context, c *check) {
 	c.equal("watch is created", (<-watched).Created, true)
 	granted, err := root.Grant(ctx, 6)
 	c.ok("grant", err)
-	kept, err := root.KeepAlive(ctx, granted.ID)
+	renewals, err := root.KeepAlive(ctx, granted.ID)
 	c.ok("keep alive", err)
 	_, err = root.Put(ctx, c.prefix+"leased", "1", clientv3.WithLease(granted.ID))
 	c.ok("put with a lease", err)
 	go func() {
-		for range kept {
+		for range renewals {
 		}
 	}()
 	for range 3 {

@@ -44,7 +44,7 @@ func mutex(ctx context.Context, c *check) {
 	const rounds = 10
 	var group sync.WaitGroup
 	var lock sync.Mutex
-	inside, entered := 0, 0
+	holders, acquisitions := 0, 0
 	for range workers {
 		session := newSession(c, 10)
 		group.Add(1)
@@ -57,10 +57,10 @@ func mutex(ctx context.Context, c *check) {
 					fail("lock: %v", err)
 				}
 				lock.Lock()
-				inside++
-				entered++
-				if inside != 1 {
-					fail("%d hold the lock", inside)
+				holders++
+				acquisitions++
+				if holders != 1 {
+					fail("%d hold the lock", holders)
 				}
 				lock.Unlock()
 				// Without an operation, etcd would serve this from local state, which may be stale.
@@ -69,7 +69,7 @@ func mutex(ctx context.Context, c *check) {
 					fail("the holder is not the owner: %v", err)
 				}
 				lock.Lock()
-				inside--
+				holders--
 				lock.Unlock()
 				if err := mutex.Unlock(ctx); err != nil {
 					fail("unlock: %v", err)
@@ -78,7 +78,7 @@ func mutex(ctx context.Context, c *check) {
 		}()
 	}
 	group.Wait()
-	c.equal("rounds", entered, workers*rounds)
+	c.equal("rounds", acquisitions, workers*rounds)
 
 	one, other := newSession(c, 10), newSession(c, 10)
 	first, second := concurrency.NewMutex(one, c.prefix+"try"), concurrency.NewMutex(other, c.prefix+"try")
@@ -157,10 +157,10 @@ func softwareTransactions(ctx context.Context, c *check) {
 						continue
 					}
 					transfer := func(stm concurrency.STM) error {
-						have, _ := strconv.Atoi(stm.Get(from))
-						has, _ := strconv.Atoi(stm.Get(to))
-						stm.Put(from, strconv.Itoa(have-1))
-						stm.Put(to, strconv.Itoa(has+1))
+						fromBalance, _ := strconv.Atoi(stm.Get(from))
+						toBalance, _ := strconv.Atoi(stm.Get(to))
+						stm.Put(from, strconv.Itoa(fromBalance-1))
+						stm.Put(to, strconv.Itoa(toBalance+1))
 						return nil
 					}
 					var err error

@@ -167,8 +167,8 @@ func history(ctx context.Context, c *check) {
 // firstRevision retries until the store responds.
 func firstRevision(ctx context.Context, c *check) int64 {
 	for {
-		short, cancel := context.WithTimeout(ctx, historyCallTimeout)
-		resp, err := c.client.Get(short, c.prefix)
+		callCtx, cancel := context.WithTimeout(ctx, historyCallTimeout)
+		resp, err := c.client.Get(callCtx, c.prefix)
 		cancel()
 		if err == nil {
 			return resp.Header.Revision + 1
@@ -213,8 +213,8 @@ func lastWrite(ctx context.Context, c *check, record *recorder, times clock, val
 		o := operation{Type: "operation", Client: lastWriter, Action: "put", Value: values.Add(1)}
 		o.Key = fmt.Sprintf("%s~%d", c.prefix, o.Value)
 		o.Call = times.now()
-		short, cancel := context.WithTimeout(ctx, historyCallTimeout)
-		resp, err := c.client.Put(short, o.Key, strconv.FormatUint(o.Value, 10))
+		callCtx, cancel := context.WithTimeout(ctx, historyCallTimeout)
+		resp, err := c.client.Put(callCtx, o.Key, strconv.FormatUint(o.Value, 10))
 		cancel()
 		o.End = times.now()
 		if err == nil {
@@ -245,7 +245,7 @@ func (w *worker) once(ctx context.Context) operation {
 	epoch := time.Now().UnixNano() / int64(historyEpoch)
 	key := fmt.Sprintf("%s%d/%d", w.prefix, epoch, rand.Intn(historyKeys))
 	o := operation{Type: "operation", Client: w.id, Key: key}
-	short, cancel := context.WithTimeout(ctx, historyCallTimeout)
+	callCtx, cancel := context.WithTimeout(ctx, historyCallTimeout)
 	defer cancel()
 	var err error
 	choice := rand.Intn(100)
@@ -254,13 +254,13 @@ func (w *worker) once(ctx context.Context) operation {
 	case choice < 45:
 		o.Action, o.Value = "put", w.values.Add(1)
 		var resp *clientv3.PutResponse
-		if resp, err = w.client.Put(short, key, strconv.FormatUint(o.Value, 10)); err == nil {
+		if resp, err = w.client.Put(callCtx, key, strconv.FormatUint(o.Value, 10)); err == nil {
 			o.Revision = resp.Header.Revision
 		}
 	case choice < 65:
 		o.Action, o.Value, o.Expected = "swap", w.values.Add(1), w.known[key]
 		var resp *clientv3.TxnResponse
-		resp, err = w.client.Txn(short).
+		resp, err = w.client.Txn(callCtx).
 			If(clientv3.Compare(clientv3.ModRevision(key), "=", o.Expected)).
 			Then(clientv3.OpPut(key, strconv.FormatUint(o.Value, 10))).Commit()
 		if err == nil {
@@ -269,13 +269,13 @@ func (w *worker) once(ctx context.Context) operation {
 	case choice < 70:
 		o.Action = "delete"
 		var resp *clientv3.DeleteResponse
-		if resp, err = w.client.Delete(short, key); err == nil {
+		if resp, err = w.client.Delete(callCtx, key); err == nil {
 			o.Revision, o.Succeeded = resp.Header.Revision, resp.Deleted == 1
 		}
 	default:
 		o.Action = "get"
 		var resp *clientv3.GetResponse
-		if resp, err = w.client.Get(short, key); err == nil {
+		if resp, err = w.client.Get(callCtx, key); err == nil {
 			o.Revision = resp.Header.Revision
 			w.known[key] = 0
 			if len(resp.Kvs) == 1 {

@@ -111,7 +111,7 @@ var commands = map[string]func(context.Context, *check){
 func main() {
 	endpoints := flag.String("endpoints", "http://127.0.0.1:2379", "client URLs, separated by commas")
 	caFile := flag.String("cacert", "", "CA bundle for the servers, for https URLs")
-	certificate := flag.String("cert", "", "own certificate")
+	certificate := flag.String("cert", "", "client certificate")
 	key := flag.String("key", "", "key of the client certificate")
 	user := flag.String("user", "", "name to log in with")
 	password := flag.String("password", "", "file with the password of -user")

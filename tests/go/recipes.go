@@ -18,8 +18,8 @@ func recipes(ctx context.Context, c *check) {
 	barriers(c)
 }
 
-// together runs workers, each with its own session, and waits for all of them.
-func together(c *check, work func(number int, session *concurrency.Session)) {
+// runWorkers runs workers, each with its own session, and waits for all of them.
+func runWorkers(c *check, work func(number int, session *concurrency.Session)) {
 	var group sync.WaitGroup
 	for number := range workers {
 		session := newSession(c, 30)
@@ -34,13 +34,13 @@ func together(c *check, work func(number int, session *concurrency.Session)) {
 func readersAndWriters(c *check) {
 	const rounds = 8
 	var readers, writers, shared atomic.Int32
-	together(c, func(number int, session *concurrency.Session) {
+	runWorkers(c, func(number int, session *concurrency.Session) {
 		for round := range rounds {
 			mutex := recipe.NewRWMutex(session, c.prefix+"rwmutex")
 			if (number+round)%workers == 0 {
 				must("lock", mutex.Lock())
 				if writers.Add(1) != 1 || readers.Load() != 0 {
-					fail("a writer is not alone")
+					fail("the write lock is not exclusive")
 				}
 				writers.Add(-1)
 				must("unlock", mutex.Unlock())
@@ -51,7 +51,7 @@ func readersAndWriters(c *check) {
 				shared.Add(1)
 			}
 			if writers.Load() != 0 {
-				fail("a reader beside a writer")
+				fail("a reader and a writer hold the lock")
 			}
 			time.Sleep(5 * time.Millisecond)
 			readers.Add(-1)
@@ -110,7 +110,7 @@ func barriers(c *check) {
 		fail("a barrier is held twice")
 	}
 	var released atomic.Bool
-	together(c, func(number int, _ *concurrency.Session) {
+	runWorkers(c, func(number int, _ *concurrency.Session) {
 		if number == 0 {
 			time.Sleep(100 * time.Millisecond)
 			released.Store(true)
@@ -125,17 +125,17 @@ func barriers(c *check) {
 	c.ok("wait at a barrier that is not held", barrier.Wait())
 
 	var entered, left atomic.Int32
-	together(c, func(_ int, session *concurrency.Session) {
+	runWorkers(c, func(_ int, session *concurrency.Session) {
 		double := recipe.NewDoubleBarrier(session, c.prefix+"double", workers)
 		entered.Add(1)
 		must("enter", double.Enter())
 		if entered.Load() != workers {
-			fail("entered before all were there")
+			fail("entered before all workers arrived")
 		}
 		left.Add(1)
 		must("leave", double.Leave())
 		if left.Load() != workers {
-			fail("left before all wanted to")
+			fail("left before all workers called Leave")
 		}
 	})
 	c.count += 2

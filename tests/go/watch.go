@@ -52,17 +52,14 @@ func watchWithResume(ctx context.Context, c *check) {
 
 	fmt.Println("READY")
 	acknowledged := map[int64]string{}
-	unknown := 0
 	until := time.Now().Add(c.duration)
 	for i := 0; time.Now().Before(until); i++ {
 		value := fmt.Sprint(i)
-		short, cancel := context.WithTimeout(ctx, 2*time.Second)
-		put, err := c.client.Put(short, fmt.Sprintf("%s%d", c.prefix, i%10), value)
+		callCtx, cancel := context.WithTimeout(ctx, 2*time.Second)
+		put, err := c.client.Put(callCtx, fmt.Sprintf("%s%d", c.prefix, i%10), value)
 		cancel()
 		if err == nil {
 			acknowledged[put.Header.Revision] = value
-		} else {
-			unknown++
 		}
 	}
 	c.equal("some writes were acknowledged", len(acknowledged) > 0, true)

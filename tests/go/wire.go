@@ -47,8 +47,8 @@ func wire(ctx context.Context, c *check) {
 	_, err = health.Check(ctx, &healthpb.HealthCheckRequest{Service: "etcdserverpb.KV"})
 	c.equal("health of a service", err, "rpc error: code = NotFound desc = unknown service")
 	listed, err := health.List(ctx, &healthpb.HealthListRequest{})
-	c.ok("list of healths", err)
-	c.equal("listed healths", len(listed.Statuses), 1)
+	c.ok("health list", err)
+	c.equal("listed services", len(listed.Statuses), 1)
 	c.equal("listed health", listed.Statuses[""].GetStatus(), healthpb.HealthCheckResponse_SERVING)
 	for service, status := range map[string]healthpb.HealthCheckResponse_ServingStatus{
 		"":                healthpb.HealthCheckResponse_SERVING,
@@ -75,9 +75,9 @@ func wire(ctx context.Context, c *check) {
 }
 
 func compression(ctx context.Context, c *check, kv pb.KVClient, watch pb.WatchClient) {
-	packed := grpc.UseCompressor(gzip.Name)
+	useGzip := grpc.UseCompressor(gzip.Name)
 	key, value := []byte(c.prefix+"a"), []byte(strings.Repeat("x", 100_000))
-	stream, err := watch.Watch(ctx, packed)
+	stream, err := watch.Watch(ctx, useGzip)
 	c.ok("compressed watch", err)
 	create := &pb.WatchCreateRequest{Key: key}
 	c.ok("create", stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}}))
@@ -85,12 +85,12 @@ func compression(ctx context.Context, c *check, kv pb.KVClient, watch pb.WatchCl
 	c.ok("created", err)
 	c.equal("created", resp.Created, true)
 
-	_, err = kv.Put(ctx, &pb.PutRequest{Key: key, Value: value}, packed)
+	_, err = kv.Put(ctx, &pb.PutRequest{Key: key, Value: value}, useGzip)
 	c.ok("compressed put", err)
-	got, err := kv.Range(ctx, &pb.RangeRequest{Key: key}, packed)
+	got, err := kv.Range(ctx, &pb.RangeRequest{Key: key}, useGzip)
 	c.ok("compressed get", err)
 	c.equal("value of a compressed get", string(got.Kvs[0].Value), string(value))
-	chunks, err := kv.RangeStream(ctx, &pb.RangeRequest{Key: key}, packed)
+	chunks, err := kv.RangeStream(ctx, &pb.RangeRequest{Key: key}, useGzip)
 	c.ok("compressed stream", err)
 	chunk, err := chunks.Recv()
 	c.ok("compressed chunk", err)
@@ -99,12 +99,12 @@ func compression(ctx context.Context, c *check, kv pb.KVClient, watch pb.WatchCl
 	c.ok("compressed event", err)
 	c.equal("value of a compressed event", string(resp.Events[0].Kv.Value), string(value))
 
-	_, err = kv.Put(ctx, &pb.PutRequest{}, packed)
+	_, err = kv.Put(ctx, &pb.PutRequest{}, useGzip)
 	c.equal("error of a compressed call", err, "rpc error: code = InvalidArgument desc = etcdserver: key is not provided")
 	// The receive limit is 2 MiB: the 1.5 MiB request limit plus gRPC overhead.
 	bomb := []byte(strings.Repeat("x", 3<<20))
-	_, err = kv.Put(ctx, &pb.PutRequest{Key: key, Value: bomb}, packed)
-	c.equal("too much of it", err, "rpc error: code = ResourceExhausted desc = grpc: received message after decompression larger than max 2097152")
+	_, err = kv.Put(ctx, &pb.PutRequest{Key: key, Value: bomb}, useGzip)
+	c.equal("decompression bomb", err, "rpc error: code = ResourceExhausted desc = grpc: received message after decompression larger than max 2097152")
 	_, err = kv.Put(ctx, &pb.PutRequest{Key: key}, grpc.UseCompressor(foreign))
 	c.equal("foreign encoding", err, `rpc error: code = Unimplemented desc = grpc: Decompressor is not installed for grpc-encoding "foreign"`)
 }

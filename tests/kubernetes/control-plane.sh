@@ -334,7 +334,7 @@ cut_over() {
     eventually "a round has finished with one etcd machine down" has_finished_rounds $(($(wc -l <"$work/rounds") + 2))
     before=$(counts)
     say "before the cutover: $before"
-    # The API server was writing directly to etcd a moment ago.
+    # The API server was a direct writer until recently.
     try_cutover() { ctl cutover --accept-direct-writers >"$work/cutover"; }
     eventually "the cutover succeeds" try_cutover
     say "$(cat "$work/cutover")"

@@ -35,8 +35,8 @@ application() {
     object v1/Service "$1" front "spec: {type: NodePort, selector: {app: front, stage: $2}, ports: [{port: 80}]}"
     object apps/v1/Deployment "$1" front "spec: {minReadySeconds: ${#2}, $(pods front)}"
 }
-# definition KIND VERSIONS…: the last version is stored.
-definition() {
+# crd KIND VERSIONS…: the last version is stored.
+crd() {
     local version versions=
     for version in "${@:2}"; do
         versions+="{name: $version, served: true, storage: $([ "$version" = "${*: -1}" ] && echo true || echo false), schema: {openAPIV3Schema: {type: object}}}, "
@@ -59,7 +59,7 @@ state() {
         grep -vE '/(kube-[a-z-]*|default|kubernetes|kube-root-ca.crt) |kube-system/'
 }
 has_state() { state | diff "$work/state" - >&2; }
-are_bound() { ! kubectl get -n "$1" pvc -o jsonpath='{range .items[*]}{.status.phase}{"\n"}{end}' | grep -v Bound; }
+are_bound() { local phases && phases=$(kubectl get -n "$1" pvc -o jsonpath='{.items[*].status.phase}') && [[ $phases =~ ^(Bound ?)*$ ]]; }
 is_missing() { [[ $(kubectl get "$@" 2>&1) == *NotFound* ]]; }
 # There is no kubelet to terminate the Pods.
 is_deleted() { kubectl -n "$1" delete pods --all --grace-period=0 --force && is_missing namespace "$1"; }
@@ -107,9 +107,9 @@ incident_helm() {
     helm status second | grep 'STATUS: deployed'
 }
 
-incident_definitions() {
+incident_crds() {
     local namespace uid
-    { definition Certificate v1 && definition Issuer v1; } | chart issuer
+    { crd Certificate v1 && crd Issuer v1; } | chart issuer
     kubectl wait --for=condition=Established crd --all >/dev/null
     for namespace in canary third fourth; do
         { object v1/Namespace "" $namespace && object shop.example/v1/Certificate $namespace web && object shop.example/v1/Issuer $namespace ca; } | put
@@ -178,7 +178,7 @@ pick() { picked=${*:RANDOM % $# + 1:1}; }
 # random_incident NUMBER: an accident, later changes, one of several kinds of undo, and its revert.
 random_incident() {
     local namespace=random-$1 kind=Widget$1 before port name scenario status=0
-    definition "$kind" v1 | put
+    crd "$kind" v1 | put
     kubectl wait --for=condition=Established crd "${kind,}s.shop.example" >/dev/null
     { object v1/Namespace "" "$namespace" && application "$namespace" production && object "shop.example/v1/$kind" "$namespace" one; } | put
     for name in a b; do
@@ -206,8 +206,8 @@ random_incident() {
         case $name in
             claim) { object v1/Namespace "" "$namespace" && volume "$namespace-new" Delete && claim "$namespace" new; } | put && eventually "it is bound" is Bound kubectl get pv "$namespace-new" -o jsonpath='{.status.phase}' ;;
             port) object v1/Service default "$namespace" "spec: {type: NodePort, ports: [{port: 80, nodePort: $port}]}" | put ;;
-            version) is_missing -n "$namespace" "${kind,}" one && definition "$kind" v1 v2 | put &&
-                kubectl patch crd "${kind,}s.shop.example" --subresource=status --type=merge -p '{"status":{"storedVersions":["v2"]}}' && definition "$kind" v2 | put ;;
+            version) is_missing -n "$namespace" "${kind,}" one && crd "$kind" v1 v2 | put &&
+                kubectl patch crd "${kind,}s.shop.example" --subresource=status --type=merge -p '{"status":{"storedVersions":["v2"]}}' && crd "$kind" v2 | put ;;
             policy) kubectl patch pv "$namespace-a" -p '{"spec":{"persistentVolumeReclaimPolicy":"Retain"}}' ;;
         esac >/dev/null 2>&1 || true
     done
@@ -251,7 +251,7 @@ undo_incidents() {
     local name number picked
     local -x ETCDCTL_ENDPOINTS=$clients XDG_STATE_HOME=$work
     start archiver "$history" archive --to="$work/history" --spool-dir="$work/spool" --interval=1s
-    for name in ${INCIDENTS-namespace helm definitions operator apply wipe}; do
+    for name in ${INCIDENTS-namespace helm crds operator apply wipe}; do
         "incident_$name"
         say "incident $name: listed first, and restored by one undo"
     done

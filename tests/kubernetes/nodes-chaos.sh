@@ -89,7 +89,7 @@ the_disk_is_full() {
     sleep "$(($2 / 4))"
     rm "$volumes/filler"
 }
-the_certificate_for_peers_expires() {
+the_peer_certificate_expires() {
     eventually "the members have a certificate" kubectl get secret busy-peer-tls
     # The operator only recreates a deleted CA when it has something to sign.
     kubectl get secret busy-peer-ca || return 0
@@ -99,13 +99,13 @@ the_certificate_for_peers_expires() {
     kubectl patch secret busy-peer-tls --type=merge -p "{\"data\": {\"tls.crt\": \"$(base64 -w0 "$work/expired")\"}}"
     kubectl delete pod "$(random_pod "$1")" --wait=false --ignore-not-found
 }
-a_part_of_kubernetes_hangs() {
-    local part
-    part=$(one_of "$1" kube-apiserver kube-controller-manager kube-scheduler provisioner policies)
-    echo "$part"
-    kill -STOP "$(cat "$CLUSTER_DIR/pids/$part")"
+a_control_plane_component_hangs() {
+    local component
+    component=$(one_of "$1" kube-apiserver kube-controller-manager kube-scheduler provisioner policies)
+    echo "$component"
+    kill -STOP "$(cat "$CLUSTER_DIR/pids/$component")"
     sleep "$2"
-    kill -CONT "$(cat "$CLUSTER_DIR/pids/$part")"
+    kill -CONT "$(cat "$CLUSTER_DIR/pids/$component")"
 }
 mapfile -t events < <(declare -F | sed -nE 's/^declare -f ((the|a|no)_.*)$/\1/p')
 

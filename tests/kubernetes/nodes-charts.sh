@@ -36,18 +36,18 @@ on_node_2() {
         -o jsonpath='{.items[0].metadata.labels.metastore\.io/member}'
 }
 step "a new member is scheduled onto a lost node" new_member_on_lost_node
-standalone_chart() { helm upgrade --install alone "$root/charts/metastore" --set persistence.size=1Gi --set-json "resources=$resources" "$@"; }
+standalone_chart() { helm upgrade --install standalone "$root/charts/metastore" --set persistence.size=1Gi --set-json "resources=$resources" "$@"; }
 cluster_without_operator() {
     standalone_chart --wait --timeout 3m
-    helm test alone
-    in_pod alone put key value
+    helm test standalone
+    in_pod standalone put key value
     standalone_chart --set logLevel=warn --wait --timeout 3m
-    kubectl rollout status statefulset/alone --timeout="${timeout_seconds}s"
-    helm test alone
-    in_pod alone get key | grep -x value
+    kubectl rollout status statefulset/standalone --timeout="${timeout_seconds}s"
+    helm test standalone
+    in_pod standalone get key | grep -x value
     # Scaling this chart down would lose the quorum of the initial members.
     if standalone_chart --set replicaCount=1; then return 1; fi
-    helm uninstall alone
+    helm uninstall standalone
 }
 in_pod() { kubectl exec "$1-0" -- metastorectl "${@:2}"; }
 step "a cluster without the operator, and its upgrade" cluster_without_operator
@@ -86,7 +86,7 @@ spec:
   tls: {client: {mode: Required, clientAuth: true}, issuer: {certManager: {issuerRef: {name: ca, kind: ClusterIssuer}}}}
 YAML
     eventually "the operator requests certificates" is 2 eval 'kubectl get certificates.cert-manager.io -o name | wc -l'
-    eventually "there is a monitor" kubectl get podmonitor managed
+    eventually "the PodMonitor exists" kubectl get podmonitor managed
     # The API server prunes unknown fields, which would make the operator rewrite them forever.
     eventually "only cert-manager is missing" eval 'kubectl metastore plan managed | grep "the certificates have not been issued yet"'
     kubectl delete msc managed --timeout="${timeout_seconds}s"

@@ -1,7 +1,7 @@
 # Sourced by nodes.sh: a history archive in S3, undo, and point-in-time recovery.
 # shellcheck shell=bash disable=SC2154 # nodes.sh sets the variables.
 
-history_store="{s3: {bucket: backups, prefix: kept, endpoint: \"http://$s3_address\", credentialsSecretRef: {name: history-keys}}}"
+history_store="{s3: {bucket: backups, prefix: archive, endpoint: \"http://$s3_address\", credentialsSecretRef: {name: history-keys}}}"
 archivers=metastore.io/cluster=ledger,app.kubernetes.io/component=history
 backup_health() { field msc ledger '{.status.conditions[?(@.type=="BackupHealthy")]}' | jq -r '"\(.status) \(.reason): \(.message)"'; }
 health_is() { local health; health=$(backup_health) && echo "$health" && grep -q "$1" <<<"$health"; }
@@ -30,7 +30,7 @@ spec:
   replicas: 3
   storage: {size: 1Gi}
   resources: $resources
-  networkPolicy: {clientPodLabels: {app: till}}
+  networkPolicy: {clientPodLabels: {app: checkout}}
   history: {store: $history_store, interval: 1s}
 YAML
     eventually "three members serve" settled ledger 3
@@ -53,7 +53,7 @@ lose_orders() {
     local number
     for number in 1 2 3; do ledger put "orders/$number" "order $number"; done
     sleep 2
-    date -u +%FT%TZ >"$work/moment"
+    date -u +%FT%TZ >"$work/restore-point"
     sleep 2
     ledger del --prefix orders/
     ledger compact "$(mark later)"
@@ -81,7 +81,7 @@ spec:
   replicas: 1
   storage: {size: 1Gi}
   resources: $resources
-  bootstrap: {restore: {source: {store: $history_store, history: default/ledger, at: "$(cat "$work/moment")"}}}
+  bootstrap: {restore: {source: {store: $history_store, history: default/ledger, at: "$(cat "$work/restore-point")"}}}
 YAML
     eventually "it serves" settled earlier 1
     is "order 1" value earlier orders/1
@@ -117,7 +117,7 @@ lose_archiver_node() {
 }
 step "its Pod leaves a lost node, and gets a standby" lose_archiver_node
 
-# restore_in_place_at TASK MOMENT PHASE
+# restore_in_place_at TASK TIME PHASE
 restore_in_place_at() {
     kubectl apply -f - <<YAML
 apiVersion: metastore.io/v1alpha1
@@ -137,7 +137,7 @@ too_early() { restore_in_place_at too-early 2001-01-01T00:00:00Z Failed && is 1 
 step "a restore to before the archive changes nothing" too_early
 field mst too-early '{.status.result}{"\n"}' >&2
 restore_to_point_in_time() {
-    restore_in_place_at to-a-moment "$(cat "$work/moment")" Succeeded
+    restore_in_place_at point-in-time "$(cat "$work/restore-point")" Succeeded
     is "order 3" value ledger orders/3
     is "" value ledger later
     eventually "the history has the new cluster" has_revision "$(mark restored)"
@@ -152,6 +152,6 @@ disable_archiving() {
     kubectl patch msc ledger --type=merge -p '{"spec":{"history":null}}'
     eventually "its Pods are gone" is "" kubectl get pods,deployments,networkpolicies -l "$archivers" -o name
     kubectl delete msc ledger --timeout="${timeout_seconds}s"
-    [ -n "$(find "$work/objects/backups/kept/default/ledger/history" -name timeline.json)" ]
+    [ -n "$(find "$work/objects/backups/archive/default/ledger/history" -name timeline.json)" ]
 }
 step "the archive outlives spec.history and the cluster" disable_archiving

@@ -3,11 +3,11 @@
 
 step "clients write and read" start_clients plain-clients http://example:2379
 idle() { sleep 10; } # the baseline for the other measurements
-during plain-clients "ten quiet seconds" idle
+during plain-clients "a ten-second baseline" idle
 
 # --- routine operations
-during plain-clients "growing from three to five" scale example 5
-during plain-clients "shrinking to three" scale example 3
+during plain-clients "scaling from three to five" scale example 5
+during plain-clients "scaling down to three" scale example 3
 during plain-clients "a rolling restart for a new configuration" change example 3 '{"spec":{"config":{"logLevel":"warn"}}}'
 
 # Kill the operator every few seconds, at arbitrary points in its work.
@@ -19,8 +19,8 @@ kill_operators() {
 }
 kill_operators &
 operator_killer=$!
-during plain-clients "growing to five while operators are killed" scale example 5
-during plain-clients "shrinking to three while operators are killed" scale example 3
+during plain-clients "scaling up to five while operators are killed" scale example 5
+during plain-clients "scaling down to three while operators are killed" scale example 3
 kill "$operator_killer"
 operator_killer=
 
@@ -92,9 +92,9 @@ reconnect_node() {
 }
 during plain-clients "the node comes back" reconnect_node
 # The storage class does not allow expansion until it is patched.
-grow_volumes() {
+expand_volumes() {
     kubectl patch msc example --type=merge -p '{"spec":{"storage":{"size":"2Gi"}}}'
-    eventually "the rejection is reported" eval "field msc example '{.status.conditions[?(@.type==\"Accepted\")].message}' | grep 'the API server refuses it'"
+    eventually "the rejection is reported" eval "field msc example '{.status.conditions[?(@.type==\"Accepted\")].message}' | grep 'the API server denied the request'"
     is "1Gi 1Gi 1Gi" sizes
     eventually "all members serve" settled example 3
     kubectl patch storageclass standard -p '{"allowVolumeExpansion":true}'
@@ -103,7 +103,7 @@ grow_volumes() {
     kubectl patch storageclass standard -p '{"allowVolumeExpansion":false}'
 }
 sizes() { kubectl get pvc -l metastore.io/cluster=example -o jsonpath='{.items[*].status.capacity.storage}'; }
-during plain-clients "growing the volumes" grow_volumes
+during plain-clients "expanding the volumes" expand_volumes
 
 # --- backup by a Job, restore by an init container, while clients write
 kubectl apply -f - >/dev/null <<'YAML'
@@ -142,7 +142,7 @@ kubectl delete msc from-s3 --timeout="${timeout_seconds}s" >/dev/null
 restore_is_rejected() {
     local output
     if output=$(timeout "$timeout_seconds" kubectl metastore restore in-s3 --to again --wait 2>&1); then return 1; fi
-    grep "earlier cluster of this name has left data" <<<"$output"
+    grep "earlier cluster with this name still exists" <<<"$output"
     kubectl delete msc again --timeout="${timeout_seconds}s"
 }
 step "retained data takes precedence over a backup" restore_is_rejected
@@ -157,7 +157,7 @@ during plain-clients "a rolling restart to accept both TLS and plaintext" change
     '{"spec":{"tls":{"issuer":{"operatorCA":{}},"client":{"mode":"Permissive"}}}}'
 accepts_plaintext >"$work/out" || die "plaintext is rejected too early"
 is hello value example greeting || die "the key cannot be read with TLS"
-during plain-clients "shrinking to one" scale example 1
+during plain-clients "scaling down to one" scale example 1
 step "the clients' history is checked" stop_clients plain-clients
 show_verdict plain-clients
 step "plaintext is rejected" change example 1 '{"spec":{"tls":{"client":{"mode":"Required"}}}}'
@@ -225,7 +225,7 @@ only_members() { on_peer_port secure-peer-tls && ! on_peer_port secure-client-tl
 step "the peer port rejects a client certificate" only_members
 step "clients write and read with TLS" start_clients secure-clients https://secure:2379 \
     -cacert=/tls/ca.crt -cert=/tls/tls.crt -key=/tls/tls.key -user=root -password=/root-user/password
-during secure-clients "growing from one to three with TLS" scale secure 3
+during secure-clients "scaling from one to three with TLS" scale secure 3
 rotate_certificates() {
     local pods pod
     local -A serials starts

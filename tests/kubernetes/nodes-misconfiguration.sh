@@ -14,7 +14,7 @@ spec:
   storage: {size: 1Gi}
   resources: $resources
   pods: {labels: {team: shop}}
-  networkPolicy: {clientPodLabels: {app: till}}
+  networkPolicy: {clientPodLabels: {app: checkout}}
   tls: {client: {mode: Required}, peer: {mode: Required}, issuer: {operatorCA: {}}}
   auth: {enabled: true}
   recovery: {memberReplacement: {unhealthyAfter: 60s}}
@@ -38,7 +38,7 @@ last_backup() { kubectl get msbs nightly -n "$1" -o jsonpath='{.status.lastSucce
 create_shop() {
     manifests default | kubectl apply -f -
     eventually "the shop serves" settled shop 3
-    in_shell shop metastorectl put precious kept
+    in_shell shop metastorectl put canary kept
     kubectl annotate msbs nightly "metastore.io/run-now=after-the-put"
     eventually "the put is backed up" is 2 eval 'kubectl get msb -l metastore.io/schedule=nightly -o json | jq "[.items[] | select(.status.phase == \"Succeeded\")] | length"'
 }
@@ -94,7 +94,7 @@ pruned() {
             xargs --no-run-if-empty kubectl delete "$kind" --wait=false
     done
     change shop 3 '{"spec":{"config":{"logLevel":"warn"}}}'
-    is kept value shop precious
+    is kept value shop canary
 }
 step "a tool that prunes deletes no data" pruned
 
@@ -108,18 +108,18 @@ only_volumes() {
     manifests default | kubectl apply -f -
     eventually "the shop serves again" settled shop 3
     [ "$before" = "$(claims shop)" ] || { echo "a volume was replaced"; return 1; }
-    is kept value shop precious
+    is kept value shop canary
 }
-step "volumes alone bring a cluster back" only_volumes
+step "a cluster is recovered from its volumes" only_volumes
 
 # The commands from the runbooks "Keys were deleted" and "All volumes are lost".
 restore_last_backup() {
     timeout $((3 * timeout_seconds)) kubectl metastore restore "$(last_backup default)" --in-place --accept-data-loss "$(field msc shop '{.status.clusterID}')"
     eventually "three members serve the backup" settled shop 3
-    is kept value shop precious
+    is kept value shop canary
 }
-deleted_keys() { in_shell shop metastorectl del precious && restore_last_backup; }
-step "deleted keys come back" deleted_keys
+deleted_keys() { in_shell shop metastorectl del canary && restore_last_backup; }
+step "deleted keys are restored" deleted_keys
 lost_volumes() {
     local member
     for member in $(members shop); do
@@ -128,13 +128,13 @@ lost_volumes() {
     done
     restore_last_backup
 }
-step "everything comes back after all volumes are lost" lost_volumes
+step "the data is restored after all volumes are lost" lost_volumes
 
 whole_namespace() {
     kubectl create namespace team
     strict_namespace team
     manifests team | kubectl apply -f -
-    eventually "a backup is there" is_not "" last_backup team
+    eventually "a backup exists" is_not "" last_backup team
     kubectl delete namespace team --timeout=60s
 }
 step "a namespace with a cluster and its backups is deleted within a minute" whole_namespace

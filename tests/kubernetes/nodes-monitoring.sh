@@ -63,7 +63,7 @@ monitored_clusters() {
  spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}
 ---
 {apiVersion: metastore.io/v1alpha1, kind: MetaStoreCluster, metadata: {name: etcd},
- spec: {storage: {size: 1Gi}, resources: $resources, networkPolicy: {clientPodLabels: {app: till}},
+ spec: {storage: {size: 1Gi}, resources: $resources, networkPolicy: {clientPodLabels: {app: checkout}},
         history: {store: {pvc: {claimName: monitored}}}}}
 ---
 {apiVersion: metastore.io/v1alpha1, kind: MetaStoreCluster, metadata: {name: etcd, namespace: neighbour},

@@ -213,7 +213,7 @@ step "images" env BIN_DIR="$work" "$root/.ci/scripts/images.sh" "$work/images.ta
 step "the nodes load the images" "$here/cluster/load.sh" "$work/images.tar"
 step "image of the clients" "$here/cluster/image.sh" localhost/clients:0.1.0-test "$tools/clientv3-check"
 
-# --- the first minute
+# --- quick start
 install_operator() {
     helm install metastore-operator-crds "$root/charts/metastore-operator-crds"
     helm install metastore-operator "$root/charts/metastore-operator" \
@@ -250,10 +250,10 @@ say "a Pod reaches the Service"
 reaches_one_port() {
     local address
     address=$(field pod "$(leader example)-0" '{.status.podIP}')
-    pod stranger "image: \"localhost/clients:0.1.0-test\",
+    pod port-probe "image: \"localhost/clients:0.1.0-test\",
       command: [sh, -c, \"nc -w 5 $address 2379 </dev/null && ! nc -w 5 $address 2380 </dev/null\"]"
-    kubectl wait --for=jsonpath='{.status.phase}'=Succeeded pod/stranger --timeout=60s
-    kubectl delete pod stranger --wait=false
+    kubectl wait --for=jsonpath='{.status.phase}'=Succeeded pod/port-probe --timeout=60s
+    kubectl delete pod port-probe --wait=false
 }
 step "it does not reach the peer port" reaches_one_port
 
@@ -275,7 +275,7 @@ start_clients() {
   - {name: root, secret: {secretName: $cluster-root, optional: true}}"
     kubectl wait --for=condition=Ready "pod/$record" --timeout="${timeout_seconds}s"
     eventually "the clients work" clients_are_ready "$record"
-    # This name keeps the record available after its Pod is gone.
+    # A hard link keeps the record available after its Pod is gone.
     ln "$CLUSTER_DIR/node-3/kubelet/pods/$(field pod "$record" '{.metadata.uid}')/volumes/kubernetes.io~empty-dir/record/history.jsonl" "$CLUSTER_DIR/$record.jsonl"
 }
 clients_are_ready() { kubectl logs "$1" | grep READY; }

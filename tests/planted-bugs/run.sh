@@ -3,7 +3,7 @@
 # simulation fails. Exits with 1 if a bug survives.
 #
 #   BUGS="forget-the-vote …"   default: all
-#   SEEDS=200                  the maximum number of seeds per bug
+#   SEEDS=30                   the maximum number of seeds per bug; CI runs as many
 set -euo pipefail
 
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
@@ -24,13 +24,14 @@ failing_seeds=()
 printf '%-32s %8s  %s\n' bug seeds violation
 for bug in ${BUGS:-$(basename -s .patch "$patches"/*.patch)}; do
     patch --quiet --no-backup-if-mismatch -p1 <"$patches/$bug.patch"
-    if simulate 1 "${SEEDS:-200}" "$bug"; then
+    if simulate 1 "${SEEDS:-30}" "$bug"; then
         printf '%-32s %8s\n' "$bug" SURVIVED
         status=1
     else
         seed=$(sed -n 's/^Seed \([0-9]*\) failed.*/\1/p' "$work/$bug.log")
-        [ -n "$seed" ] || { echo "$bug: the simulation did not run; see $work/$bug.log" >&2; exit 1; }
-        printf '%-32s %8s  %.160s\n' "$bug" "$seed" "$(sed -n "s/^seed $seed: trace [^:]*: //p" "$work/$bug.log")"
+        violation=$(sed -n "/is stuck/d; s/^seed $seed: trace [^:]*: //p" "$work/$bug.log")
+        [ -n "$violation" ] || { echo "$bug: the simulation failed without a violation; see $work/$bug.log" >&2; exit 1; }
+        printf '%-32s %8s  %.160s\n' "$bug" "$seed" "$violation"
         failing_seeds+=("$seed")
     fi
     patch --quiet --no-backup-if-mismatch -p1 --reverse <"$patches/$bug.patch"

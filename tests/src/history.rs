@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use porcupine_rs::{CheckResult, Model, Operation};
 
-/// Timeout for the linearizability search. A search that times out does not fail the check.
-const SEARCH_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout for the linearizability search. A search that times out fails the check.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// A value, unique among all writes in a history.
 pub type Value = u64;
@@ -138,6 +138,7 @@ impl History {
     pub fn check_cached_operations(&self) -> Result<(), String> {
         let applied = self.applied_writes()?;
         self.check_acknowledged(&applied)?;
+        self.check_deletions()?;
         self.check_reads()?;
         self.check_linearizable(&applied)
     }
@@ -192,6 +193,21 @@ impl History {
             if lost {
                 return Err(format!("a response contradicts the events: {operation:?}"));
             }
+        }
+        Ok(())
+    }
+
+    /// A key must not be deleted more often than clients may have deleted it.
+    fn check_deletions(&self) -> Result<(), String> {
+        let mut requests: HashMap<&str, usize> = HashMap::new();
+        for operation in &self.operations {
+            if let Action::Delete { response: None | Some((true, _)) } = operation.action {
+                *requests.entry(&operation.key).or_default() += 1;
+            }
+        }
+        for change in self.events.iter().filter(|change| change.value.is_none()) {
+            let left = requests.entry(&change.key).or_default();
+            *left = left.checked_sub(1).ok_or_else(|| format!("no client deleted {change:?}"))?;
         }
         Ok(())
     }
@@ -282,9 +298,7 @@ impl History {
                 CheckResult::Illegal => {
                     return Err(format!("key {key} is not linearizable: {operations:#?}"));
                 }
-                _ => eprintln!(
-                    "WARNING: the linearizability check of key {key} timed out after {SEARCH_TIMEOUT:?}"
-                ),
+                _ => return Err(format!("the linearizability check of key {key} timed out")),
             }
         }
         Ok(())
@@ -474,6 +488,13 @@ mod tests {
         let violation =
             history(vec![put(0, 1, 1, Some(2)), put(2, 3, 2, Some(3))], vec![change(2, 1)]);
         assert!(violation.check_operations().unwrap_err().contains("contradicts the events"));
+    }
+
+    #[test]
+    fn a_phantom_deletion_is_detected() {
+        let events = vec![change(2, 1), Change { value: None, ..change(3, 0) }];
+        let violation = history(vec![put(0, 1, 1, Some(2))], events);
+        assert!(violation.check_operations().unwrap_err().contains("no client deleted"));
     }
 
     #[test]

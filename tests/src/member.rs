@@ -281,13 +281,7 @@ impl MemberBuilder {
 
     /// Starts the process without waiting until it is ready.
     pub fn spawn(self) -> Member {
-        let mut member = Member {
-            builder: self,
-            child: None,
-            starts: 0,
-            paused: false,
-            expected_to_fail: false,
-        };
+        let mut member = Member { builder: self, child: None, starts: 0, expected_to_fail: false };
         member.launch();
         member
     }
@@ -315,7 +309,6 @@ pub struct Member {
     builder: MemberBuilder,
     child: Option<Child>,
     starts: usize,
-    paused: bool,
     expected_to_fail: bool,
 }
 
@@ -375,7 +368,6 @@ impl Member {
     fn launch(&mut self) {
         assert!(self.child.is_none(), "{} is already running", self.builder.name);
         self.starts += 1;
-        self.paused = false;
         let log = std::fs::File::create(self.log_path()).expect("the test directory is writable");
         let child = self
             .builder
@@ -454,13 +446,11 @@ impl Member {
     /// Freezes the process with SIGSTOP until [`resume`](Self::resume), like a paused VM.
     pub fn pause(&mut self) {
         self.signal(Signal::STOP);
-        self.paused = true;
     }
 
     /// Resumes a paused process with SIGCONT.
     pub fn resume(&mut self) {
         self.signal(Signal::CONT);
-        self.paused = false;
     }
 
     /// Sends SIGTERM and waits until the process exits.

@@ -153,7 +153,7 @@ async fn connect(mut client: TcpStream, target: SocketAddr, mut link: watch::Rec
         let _ = link.wait_for(|link| !link.established_only).await;
         return;
     }
-    let socket = socket().expect("there are few sockets");
+    let socket = socket().expect("a file descriptor is available");
     let Ok(mut server) = socket.connect(target).await else {
         // A reset is the closest that we can get to "connection refused" after accepting.
         let _ = client.set_zero_linger();

@@ -210,8 +210,8 @@ fn modules_of_a_crate_form_no_cycle() {
     for path in
         ["server", "operator", "proto"].iter().flat_map(|dir| files_with_extension(dir, "rs"))
     {
-        let mut above = path.ancestors();
-        if let Some(sources) = above.find(|dir| dir.ends_with("src")) {
+        let mut ancestors = path.ancestors();
+        if let Some(sources) = ancestors.find(|dir| dir.ends_with("src")) {
             let sources = sources.to_owned();
             crates.entry(sources).or_default().push(path);
         }

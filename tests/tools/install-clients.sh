@@ -10,26 +10,25 @@ set -euo pipefail
 PROTOC_PACKAGE_VERSION=1.85.1
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
-wanted=$(cd "$here" && find clients tools/install-clients.sh ../examples/rust -name target -prune -o -type f -print0 \
+checksum=$(cd "$here" && find clients tools/install-clients.sh ../examples/rust -name target -prune -o -type f -print0 \
   | sort -z | xargs -0 cat | cksum)
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/metastore/clients
-own=$cache/${wanted// /-}
+install_dir=$cache/${checksum// /-}
 
 say() { echo "tests/tools/install-clients.sh: $*" >&2; }
 
 mkdir -p "$cache"
 exec 9>"$cache/lock"
 flock 9
-if [[ -f $own/.installed ]]; then
-  echo "$own"
+if [[ -f $install_dir/.installed ]]; then
+  echo "$install_dir"
   exit 0
 fi
-rm -rf "$own"
-mkdir -p "$own"
-cp -r "$here/clients/." "$own/"
+rm -rf "$install_dir"
+mkdir -p "$install_dir"
+cp -r "$here/clients/." "$install_dir/"
 
-# debian PACKAGE…
-debian() {
+apt_install() {
   say "installing the Debian packages $*"
   local as_root=()
   [[ $(id -u) == 0 ]] || as_root=(sudo -n)
@@ -38,33 +37,33 @@ debian() {
 }
 
 say "Python"
-command -v python3 >/dev/null || debian python3 python3-venv
-python3 -m venv "$own/venv" >&2 || { debian python3-venv; python3 -m venv --clear "$own/venv" >&2; }
-"$own/venv/bin/pip" install --quiet --disable-pip-version-check -r "$own/python/requirements.txt" >&2
-printf '#!/bin/sh\ncd "%s/python" && exec "%s/venv/bin/python" "$@"\n' "$own" "$own" >"$own/run-python"
+command -v python3 >/dev/null || apt_install python3 python3-venv
+python3 -m venv "$install_dir/venv" >&2 || { apt_install python3-venv; python3 -m venv --clear "$install_dir/venv" >&2; }
+"$install_dir/venv/bin/pip" install --quiet --disable-pip-version-check -r "$install_dir/python/requirements.txt" >&2
+printf '#!/bin/sh\ncd "%s/python" && exec "%s/venv/bin/python" "$@"\n' "$install_dir" "$install_dir" >"$install_dir/run-python"
 
 say "Node"
-command -v npm >/dev/null || debian nodejs npm
-(cd "$own/node" && npm ci --silent --no-audit --no-fund >&2)
-printf '#!/bin/sh\ncd "%s/node" && exec node "$@"\n' "$own" >"$own/run-node"
+command -v npm >/dev/null || apt_install nodejs npm
+(cd "$install_dir/node" && npm ci --silent --no-audit --no-fund >&2)
+printf '#!/bin/sh\ncd "%s/node" && exec node "$@"\n' "$install_dir" >"$install_dir/run-node"
 
 say "Java"
-command -v mvn >/dev/null || debian maven default-jdk-headless
-(cd "$own/java" && mvn --quiet --batch-mode compile dependency:build-classpath -Dmdep.outputFile=classpath.txt >&2)
-printf '#!/bin/sh\nexec java -cp "%s/java/target/classes:%s" "$@"\n' "$own" "$(cat "$own/java/classpath.txt")" >"$own/run-java"
+command -v mvn >/dev/null || apt_install maven default-jdk-headless
+(cd "$install_dir/java" && mvn --quiet --batch-mode compile dependency:build-classpath -Dmdep.outputFile=classpath.txt >&2)
+printf '#!/bin/sh\nexec java -cp "%s/java/target/classes:%s" "$@"\n' "$install_dir" "$(cat "$install_dir/java/classpath.txt")" >"$install_dir/run-java"
 
 say "Rust"
 # The crate needs protoc, which we get from a Python package.
-python3 -m venv "$own/protoc-venv" >&2
-"$own/protoc-venv/bin/pip" install --quiet --disable-pip-version-check "grpcio-tools==$PROTOC_PACKAGE_VERSION" >&2
-printf '#!/bin/sh\nexec "%s/protoc-venv/bin/python" -m grpc_tools.protoc "$@"\n' "$own" >"$own/protoc"
-chmod +x "$own/protoc"
-cp -r "$here/../examples/rust" "$own/rust"
-(cd "$own/rust" && PROTOC="$own/protoc" RUSTFLAGS='' cargo build --quiet --locked --target-dir "$own/rust/target" >&2)
-mv "$own/rust/target/debug/metastore-example" "$own/rust-example"
-rm -rf "$own/rust" "$own/protoc" "$own/protoc-venv"
+python3 -m venv "$install_dir/protoc-venv" >&2
+"$install_dir/protoc-venv/bin/pip" install --quiet --disable-pip-version-check "grpcio-tools==$PROTOC_PACKAGE_VERSION" >&2
+printf '#!/bin/sh\nexec "%s/protoc-venv/bin/python" -m grpc_tools.protoc "$@"\n' "$install_dir" >"$install_dir/protoc"
+chmod +x "$install_dir/protoc"
+cp -r "$here/../examples/rust" "$install_dir/rust"
+(cd "$install_dir/rust" && PROTOC="$install_dir/protoc" RUSTFLAGS='' cargo build --quiet --locked --target-dir "$install_dir/rust/target" >&2)
+mv "$install_dir/rust/target/debug/metastore-example" "$install_dir/rust-example"
+rm -rf "$install_dir/rust" "$install_dir/protoc" "$install_dir/protoc-venv"
 
-chmod +x "$own"/run-*
-touch "$own/.installed"
-find "$cache" -mindepth 1 -maxdepth 1 -type d ! -path "$own" -mtime +14 -exec rm -rf {} +
-echo "$own"
+chmod +x "$install_dir"/run-*
+touch "$install_dir/.installed"
+find "$cache" -mindepth 1 -maxdepth 1 -type d ! -path "$install_dir" -mtime +14 -exec rm -rf {} +
+echo "$install_dir"

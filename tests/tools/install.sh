@@ -16,27 +16,27 @@ BENCHMARK_VERSION=3.6.8
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/metastore/etcd-$ETCD_VERSION
 bin=$cache/bin
-program_sources=$here/../go
+checker_sources=$here/../go
 example_sources=$here/../../examples/go
 
 # The installation depends only on this script and on our Go sources.
-wanted=$(cat "$here/install.sh" "$program_sources"/*.go "$program_sources"/go.mod "$example_sources"/* | cksum)
-own=$cache/tests-${wanted// /-}
-if [[ -f $own/.installed ]]; then
-  echo "$own"
+checksum=$(cat "$here/install.sh" "$checker_sources"/*.go "$checker_sources"/go.mod "$example_sources"/* | cksum)
+install_dir=$cache/tests-${checksum// /-}
+if [[ -f $install_dir/.installed ]]; then
+  echo "$install_dir"
   exit 0
 fi
 
 say() { echo "tests/tools/install.sh: $*" >&2; }
 
-mkdir -p "$bin" "$own"
+mkdir -p "$bin" "$install_dir"
 exec 9>"$cache/lock"
 if ! flock --nonblock 9; then
   say "another process is installing; waiting for it"
   flock 9
 fi
-if [[ -f $own/.installed ]]; then
-  echo "$own"
+if [[ -f $install_dir/.installed ]]; then
+  echo "$install_dir"
   exit 0
 fi
 
@@ -46,10 +46,10 @@ jobs=${METASTORE_TOOLS_JOBS:-$(nproc)}
 
 # build DIR BINARY PACKAGE: builds PACKAGE in DIR into the file BINARY.
 build() {
-  local dir=$1 program=$2 package=$3
-  say "building ${program##*/} from $package"
-  (cd "$dir" && nice "$go" build -p "$jobs" -ldflags=-s -o "$program.new" "$package")
-  mv "$program.new" "$program"
+  local dir=$1 binary=$2 package=$3
+  say "building ${binary##*/} from $package"
+  (cd "$dir" && nice "$go" build -p "$jobs" -ldflags=-s -o "$binary.new" "$package")
+  mv "$binary.new" "$binary"
 }
 
 etcd_module=$cache/etcd-module
@@ -95,8 +95,8 @@ MODULE
 [[ -x $bin/etcdctl ]] || build "$etcd_module" "$bin/etcdctl" go.etcd.io/etcd/etcdctl/v3
 [[ -x $bin/etcdutl ]] || build "$etcd_module" "$bin/etcdutl" go.etcd.io/etcd/etcdutl/v3
 # Its dependencies are pinned in the source tree, which a test run must not modify.
-GOFLAGS=${GOFLAGS/-mod=mod/-mod=readonly} build "$program_sources" "$own/clientv3-check" .
-GOFLAGS=${GOFLAGS/-mod=mod/-mod=readonly} build "$example_sources" "$own/go-example" .
+GOFLAGS=${GOFLAGS/-mod=mod/-mod=readonly} build "$checker_sources" "$install_dir/clientv3-check" .
+GOFLAGS=${GOFLAGS/-mod=mod/-mod=readonly} build "$example_sources" "$install_dir/go-example" .
 [[ -x $bin/benchmark ]] || build "$benchmark_module" "$bin/benchmark" go.etcd.io/etcd/v3/tools/benchmark
 
 # Avoid a pipe: grep exits after the first line, and etcd would then fail to write the rest.
@@ -104,11 +104,11 @@ grep -q "etcd Version: $ETCD_VERSION" <<<"$("$bin/etcd" --version)" || {
   say "the etcd that was built is not $ETCD_VERSION"
   exit 1
 }
-for program in etcd etcdctl etcdutl benchmark; do
-  ln -sfn "../bin/$program" "$own/$program"
+for binary in etcd etcdctl etcdutl benchmark; do
+  ln -sfn "../bin/$binary" "$install_dir/$binary"
 done
-touch "$own/.installed"
+touch "$install_dir/.installed"
 # Remove the directories of outdated sources.
-find "$cache" -maxdepth 1 -name 'tests-*' ! -path "$own" -mtime +14 -exec rm -rf {} +
-say "installed etcd, etcdctl, etcdutl $ETCD_VERSION, benchmark $BENCHMARK_VERSION and clientv3-check into $own"
-echo "$own"
+find "$cache" -maxdepth 1 -name 'tests-*' ! -path "$install_dir" -mtime +14 -exec rm -rf {} +
+say "installed etcd, etcdctl, etcdutl $ETCD_VERSION, benchmark $BENCHMARK_VERSION and clientv3-check into $install_dir"
+echo "$install_dir"

@@ -1,5 +1,5 @@
 {{- if not (.Files.Glob "files/*.yaml") }}
-{{- fail "the chart has no definitions in files/" }}
+{{- fail "the chart has no CRDs in files/" }}
 {{- end }}
 {{- range $path, $_ := .Files.Glob "files/*.yaml" }}
 {{- $definition := $.Files.Get $path | fromYaml }}

@@ -44,7 +44,7 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- end }}
 
 {{- define "operator.serverRepository" -}}
-{{- $registry := default .Values.serverImage.registry .Values.global.imageRegistry -}}
+{{- $registry := coalesce .Values.global.imageRegistry .Values.serverImage.registry .Values.image.registry -}}
 {{- ternary .Values.serverImage.repository (printf "%s/%s" $registry .Values.serverImage.repository) (empty $registry) -}}
 {{- end }}
 

@@ -7,7 +7,7 @@
 {{- $found := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
 {{- $isPlain := contains "--listen-peer-urls=http://0.0.0.0:2380\"" (toJson $found) }}
 {{- if and $isPlain $peer.secureTransport (not $peer.acceptPlainText) }}
-{{- fail "members of this release use plain text between each other, and cannot connect to members with TLS. Set auth.peer.secureTransport=false to keep it so. To change it, set auth.peer.acceptPlainText=true, then give each member its https URL with `metastorectl member update`, then set auth.peer.acceptPlainText=false" }}
+{{- fail "members of this release use plaintext peer connections, and cannot connect to members with TLS. Set auth.peer.secureTransport=false to keep plaintext. To enable TLS, set auth.peer.acceptPlainText=true, then give each member its https URL with `metastorectl member update`, then set auth.peer.acceptPlainText=false" }}
 {{- end }}
 {{- $count := int (dig "spec" "replicas" 0 ($found | default dict)) }}
 {{- if and $count (ne $count (int .Values.replicaCount)) }}

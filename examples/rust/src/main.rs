@@ -14,31 +14,31 @@ async fn main() -> Result<(), Error> {
     let endpoint = std::env::var("ETCDCTL_ENDPOINTS");
     let endpoint = endpoint.unwrap_or_else(|_| "http://127.0.0.1:2379".to_owned());
     let mut client = Client::connect([endpoint], None).await?;
-    let all = DeleteOptions::new().with_prefix();
-    client.delete(PREFIX, Some(all)).await?;
+    let options = DeleteOptions::new().with_prefix();
+    client.delete(PREFIX, Some(options)).await?;
 
     println!("== put and get a key");
     let colour = format!("{PREFIX}colour");
     client.put(colour.as_str(), "blue", None).await?;
     let response = client.get(colour.as_str(), None).await?;
-    let pair = response.kvs().first().expect("it was just written");
+    let pair = response.kvs().first().expect("the key was just written");
     println!("{} = {}", pair.key_str()?, pair.value_str()?);
 
     println!("== compare-and-swap");
     let unchanged = Compare::mod_revision(colour.as_str(), CompareOp::Equal, pair.mod_revision());
-    let change =
+    let compare_and_swap =
         Txn::new()
             .when([unchanged])
             .and_then([TxnOp::put(colour.as_str(), "green", None)]);
-    assert!(client.txn(change.clone()).await?.succeeded());
+    assert!(client.txn(compare_and_swap.clone()).await?.succeeded());
     // The second attempt fails, because the first one changed the key.
-    assert!(!client.txn(change).await?.succeeded());
+    assert!(!client.txn(compare_and_swap).await?.succeeded());
 
     println!("== one process at a time holds a lock, and loses it when its lease expires");
     let lease = client.lease_grant(30, None).await?.id();
-    let under_lease = LockOptions::new().with_lease(lease);
+    let lock_options = LockOptions::new().with_lease(lease);
     let lock = client
-        .lock(format!("{PREFIX}lock"), Some(under_lease))
+        .lock(format!("{PREFIX}lock"), Some(lock_options))
         .await?;
     println!("locked");
     client.unlock(lock.key()).await?;
@@ -49,20 +49,20 @@ async fn main() -> Result<(), Error> {
     for value in ["red", "yellow"] {
         client.put(colour.as_str(), value, None).await?;
     }
-    let newest = client.get(colour.as_str(), None).await?;
-    let newest = newest.header().expect("every response has one").revision();
-    client.compact(newest, None).await?;
+    let response = client.get(colour.as_str(), None).await?;
+    let revision = response.header().expect("missing header").revision();
+    client.compact(revision, None).await?;
     let Some(compacted) = watch_from(&mut client, too_old).await? else {
         panic!("revision {too_old} should have been compacted");
     };
     println!("compacted up to {compacted}");
-    let all = GetOptions::new().with_prefix();
-    let list = client.get(PREFIX, Some(all)).await?;
+    let options = GetOptions::new().with_prefix();
+    let list = client.get(PREFIX, Some(options)).await?;
     for pair in list.kvs() {
         println!("now {} = {}", pair.key_str()?, pair.value_str()?);
     }
-    let list_revision = list.header().expect("every response has one").revision();
-    // Something changes after the list.
+    let list_revision = list.header().expect("missing header").revision();
+    // The resumed watch must receive this write.
     client.put(colour.as_str(), "white", None).await?;
     assert_eq!(watch_from(&mut client, list_revision + 1).await?, None);
     Ok(())
@@ -80,7 +80,7 @@ async fn watch_from(client: &mut Client, revision: i64) -> Result<Option<i64>, E
             return Ok(Some(response.compact_revision()));
         }
         for event in response.events() {
-            let pair = event.kv().expect("every event has one");
+            let pair = event.kv().expect("missing key-value pair");
             println!("{:?} {}", event.event_type(), pair.value_str()?);
             if event.event_type() == EventType::Put && pair.value() == b"white" {
                 return Ok(None);

@@ -10,11 +10,12 @@ use metastore_operator_core::{BackupReport, VerifyReport};
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
-use super::{AgentSettings, MAX_MESSAGE_BYTES, SnapshotStatus, connect, restore_and_compare, text};
+use super::{
+    AgentSettings, MAX_MESSAGE_BYTES, SnapshotStatus, connect, path_string, restore_and_compare,
+};
 
 /// How long a test restore waits for the current revision to be archived: twice the maximum upload interval.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(120);
-/// Delay between attempts.
 const UPLOAD_RETRY_DELAY: Duration = Duration::from_secs(3);
 
 /// Exports a snapshot at the point in time given in the settings or flags.
@@ -25,7 +26,7 @@ pub(super) async fn export(
 ) -> anyhow::Result<BackupReport> {
     // A restarted container may find the file from its previous attempt.
     let _ = std::fs::remove_file(target);
-    let target = text(target)?;
+    let target = path_string(target)?;
     let exported: SnapshotStatus = run(settings, "export", &[flags, &[&target]].concat()).await?;
     let artifact = settings.artifact.clone();
     Ok(BackupReport { artifact, revision: exported.revision, ..BackupReport::default() })
@@ -56,8 +57,8 @@ pub(super) async fn undo(settings: &AgentSettings) -> anyhow::Result<String> {
     // Wait until the network policies admit this Pod.
     connect(settings).await?;
     let mut report: UndoStatus = run(settings, "undo", &[]).await?;
-    let whole = report.text.clone();
-    let mut lines: Vec<_> = whole.lines().collect();
+    let full_text = report.text.clone();
+    let mut lines: Vec<_> = full_text.lines().collect();
     loop {
         let message = serde_json::to_string(&report)?;
         if message.len() <= MAX_MESSAGE_BYTES {
@@ -71,7 +72,7 @@ pub(super) async fn undo(settings: &AgentSettings) -> anyhow::Result<String> {
     }
 }
 
-/// Runs a command and parses its JSON output. An undo prints a report even if it could not write all keys.
+/// Runs `metastore-history` and parses its JSON output, ignoring the exit status: a partial undo also prints a report.
 async fn run<T: DeserializeOwned>(
     settings: &AgentSettings,
     command: &str,

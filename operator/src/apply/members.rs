@@ -5,7 +5,7 @@ use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, PersistentVolumeClaimSpec};
 use kube::api::{DeleteParams, ObjectMeta, PropagationPolicy};
 use metastore_operator_api::{QuantityText, TlsMode, names};
-use metastore_operator_core::{FORCED_TEMPLATE_HASH, MemberPhase, PASSWORD_HASH_PREFIX, Start};
+use metastore_operator_core::{FORCED_TEMPLATE_HASH, MemberPhase, PASSWORD_HASH_PREFIX, StartMode};
 use metastore_operator_resources::{
     MemberStart, StringMap, annotate, claim, config_map, mount_root_password, set_template_hash,
     stateful_set, storage_request, string_map,
@@ -22,27 +22,29 @@ fn replicas_patch(replicas: i32) -> StatefulSet {
 }
 
 impl Applier<'_> {
-    fn member_start(&self, start: &Start) -> anyhow::Result<MemberStart> {
+    fn member_start(&self, start: &StartMode) -> anyhow::Result<MemberStart> {
         let token = || anyhow::Ok(self.identity()?.token.clone());
         Ok(match start {
-            Start::Bootstrap => MemberStart::Bootstrap { token: token()? },
-            Start::Join(members) => MemberStart::Join { token: token()?, members: members.clone() },
-            // Needs no token, so members can still start after the identity is lost.
-            Start::Run => MemberStart::Run,
+            StartMode::Bootstrap => MemberStart::Bootstrap { token: token()? },
+            StartMode::Join(members) => {
+                MemberStart::Join { token: token()?, members: members.clone() }
+            }
+            // Needs no token, so members can still start after the identity ConfigMap is lost.
+            StartMode::Run => MemberStart::Run,
         })
     }
 
-    pub(crate) async fn create_member(&self, name: &str, start: &Start) -> anyhow::Result<()> {
+    pub(crate) async fn create_member(&self, name: &str, start: &StartMode) -> anyhow::Result<()> {
         let client = &self.context.client;
         let (phase, restore) = match start {
-            Start::Bootstrap => (MemberPhase::Forming, self.observed.restore.as_ref()),
-            Start::Join(_) => (MemberPhase::Joining, None),
-            Start::Run => (MemberPhase::Running, None),
+            StartMode::Bootstrap => (MemberPhase::Forming, self.observed.restore.as_ref()),
+            StartMode::Join(_) => (MemberPhase::Joining, None),
+            StartMode::Run => (MemberPhase::Running, None),
         };
         // Write the config first, since it controls how the member may bootstrap. Leave an existing PVC alone, since
         // most of its spec is immutable.
         apply(client, &config_map(self.cluster, name, &self.member_start(start)?)).await?;
-        if *start != Start::Run
+        if *start != StartMode::Run
             && !self.observed.observation.orphan_claims.iter().any(|other| other == name)
         {
             apply(client, &claim(self.cluster, name)).await?;
@@ -52,18 +54,18 @@ impl Applier<'_> {
         Ok(())
     }
 
-    pub(crate) async fn set_start(
+    pub(crate) async fn set_start_mode(
         &self,
         name: &str,
-        start: &Start,
+        start: &StartMode,
         member_id: Option<u64>,
     ) -> anyhow::Result<()> {
         apply(&self.context.client, &config_map(self.cluster, name, &self.member_start(start)?))
             .await?;
         let phase = match start {
-            Start::Bootstrap => MemberPhase::Forming,
-            Start::Join(_) => MemberPhase::Joining,
-            Start::Run => MemberPhase::Running,
+            StartMode::Bootstrap => MemberPhase::Forming,
+            StartMode::Join(_) => MemberPhase::Joining,
+            StartMode::Run => MemberPhase::Running,
         };
         let mut annotations = string_map([(names::PHASE_ANNOTATION, phase.as_str())]);
         if let Some(id) = member_id {
@@ -81,18 +83,18 @@ impl Applier<'_> {
         let member = self.member(name).ok_or_else(|| anyhow!("{name} no longer exists"))?;
         let (start, restore) = match member.phase {
             MemberPhase::Forming => {
-                (self.member_start(&Start::Bootstrap)?, self.observed.restore.as_ref())
+                (self.member_start(&StartMode::Bootstrap)?, self.observed.restore.as_ref())
             }
             MemberPhase::Joining => {
-                (self.member_start(&Start::Join(member.join_list.clone()))?, None)
+                (self.member_start(&StartMode::Join(member.join_list.clone()))?, None)
             }
             MemberPhase::Running => (MemberStart::Run, None),
             MemberPhase::Recovering => (MemberStart::ForceNewCluster, None),
         };
         let client = &self.context.client;
         apply(client, &config_map(self.cluster, name, &start)).await?;
-        let is_unmarked = member.claim.as_ref().is_some_and(|claim| !claim.requires_peer_tls);
-        if is_unmarked && self.cluster.spec.tls.peer.mode == TlsMode::Required {
+        let lacks_annotation = member.claim.as_ref().is_some_and(|claim| !claim.requires_peer_tls);
+        if lacks_annotation && self.cluster.spec.tls.peer.mode == TlsMode::Required {
             let annotations = string_map([(names::PEER_TLS_ANNOTATION, "true")]);
             merge_annotations(
                 &self.api::<PersistentVolumeClaim>(),
@@ -110,12 +112,12 @@ impl Applier<'_> {
     pub(crate) async fn force_new_cluster(&self, name: &str) -> anyhow::Result<()> {
         let client = &self.context.client;
         let phase = MemberPhase::Recovering.as_str();
-        // Set the phase first. This config forces a new cluster on every start, and only the phase makes the operator
-        // revert it.
+        // Set the phase annotation first. The config below forces a new cluster on every start, and the operator
+        // reverts that config only for members in the Recovering phase.
         self.annotate(name, string_map([(names::PHASE_ANNOTATION, phase)])).await?;
         apply(client, &config_map(self.cluster, name, &MemberStart::ForceNewCluster)).await?;
         let mut set = stateful_set(self.cluster, name, phase, 1, None)?;
-        // Use a different hash, so that the member restarts now, and again later without the flag.
+        // Use a different hash, so that the member restarts now, and again later without `force-new-cluster`.
         set_template_hash(&mut set, FORCED_TEMPLATE_HASH);
         apply(client, &set).await?;
         Ok(())
@@ -140,9 +142,9 @@ impl Applier<'_> {
     }
 
     pub(crate) async fn fence(&self, name: &str) -> anyhow::Result<()> {
-        let mut change = replicas_patch(0);
-        annotate(&mut change.metadata, names::FENCED_ANNOTATION, "true");
-        merge(&self.api::<StatefulSet>(), name, &change).await?;
+        let mut patch = replicas_patch(0);
+        annotate(&mut patch.metadata, names::FENCED_ANNOTATION, "true");
+        merge(&self.api::<StatefulSet>(), name, &patch).await?;
         Ok(())
     }
 
@@ -175,15 +177,18 @@ impl Applier<'_> {
         Ok(())
     }
 
-    pub(crate) async fn grow_claim(&self, name: &str, bytes: u64) -> anyhow::Result<()> {
+    pub(crate) async fn expand_volume(&self, name: &str, bytes: u64) -> anyhow::Result<()> {
         // Keep the spec's notation if the size is the same.
         let size = &self.cluster.spec.storage.size;
-        let size =
-            if size.units() == Some(bytes) { size.clone() } else { QuantityText::of_bytes(bytes) };
+        let size = if size.units() == Some(bytes) {
+            size.clone()
+        } else {
+            QuantityText::from_bytes(bytes)
+        };
         let resources = Some(storage_request(&size));
         let spec = Some(PersistentVolumeClaimSpec { resources, ..Default::default() });
-        let change = PersistentVolumeClaim { spec, ..Default::default() };
-        merge(&self.api::<PersistentVolumeClaim>(), &names::claim(name), &change).await?;
+        let patch = PersistentVolumeClaim { spec, ..Default::default() };
+        merge(&self.api::<PersistentVolumeClaim>(), &names::claim(name), &patch).await?;
         Ok(())
     }
 }

@@ -30,9 +30,9 @@ async fn compare_hashes(clients: BTreeMap<String, MemberClient>, revision: i64) 
         anyhow::Ok((name, hash))
     });
     let hashes = try_join_all(hashes).await?;
-    let compacted =
+    let compaction_differs =
         |pair: &[(_, KeysHash)]| pair[0].1.compact_revision != pair[1].1.compact_revision;
-    if hashes.windows(2).any(compacted) {
+    if hashes.windows(2).any(compaction_differs) {
         bail!("a compaction is in progress; the comparison will be retried");
     }
     let all_equal = hashes.windows(2).all(|pair| pair[0].1 == pair[1].1);
@@ -60,7 +60,7 @@ impl Applier<'_> {
         let mut result = None;
         match step {
             TaskStep::Defragment(member) => {
-                // A previous operator process may have done this just before it was killed.
+                // A previous operator process may have defragmented the member just before it was killed.
                 let since = task.status.as_ref().and_then(|status| status.started_at.as_ref());
                 let done_at = self.member(member).and_then(|observed| observed.defragmented_at);
                 let is_done = done_at.is_some_and(|at| since.is_some_and(|since| at >= since.0));
@@ -84,7 +84,7 @@ impl Applier<'_> {
                 let responses = self.observed.observation.responses();
                 // The newest revision that all members have.
                 let revision = responses.map(|response| response.revision).min();
-                let revision = revision.ok_or_else(|| anyhow!("no member responds"))?;
+                let revision = revision.ok_or_else(|| anyhow!("no member is responding"))?;
                 let call = compare_hashes(self.observed.clients.clone(), revision);
                 let Some(outcome) = self.long_call(&call_name, call).await else {
                     return Ok(false);
@@ -92,18 +92,18 @@ impl Applier<'_> {
                 result = Some(outcome?);
             }
             TaskStep::RedirectService(service) => {
-                let changed = redirect::redirect(&self.context.client, self.cluster, service);
-                let changed = changed
+                let outcome = redirect::redirect(&self.context.client, self.cluster, service);
+                let outcome = outcome
                     .await?
                     .map(|()| format!("{service} now routes new connections to this cluster"));
-                result = Some(phase_and_text(changed));
+                result = Some(phase_and_text(outcome));
             }
             TaskStep::RevertService(service) => {
-                let changed = redirect::revert(&self.context.client, self.cluster, service);
-                let changed = changed
+                let outcome = redirect::revert(&self.context.client, self.cluster, service);
+                let outcome = outcome
                     .await?
                     .map(|()| format!("{service} was reverted to its original target"));
-                result = Some(phase_and_text(changed));
+                result = Some(phase_and_text(outcome));
             }
             TaskStep::CutOver => {
                 let cutover = task.spec.cutover.clone().unwrap_or_default();
@@ -128,7 +128,7 @@ impl Applier<'_> {
             TaskStep::StartUndo => self.start_undo(&task).await?,
             TaskStep::Begin
             | TaskStep::SafetyBackup
-            | TaskStep::Note(_)
+            | TaskStep::ReportProgress(_)
             | TaskStep::FinishUndo { .. }
             | TaskStep::Finish { .. } => {}
         }
@@ -137,9 +137,9 @@ impl Applier<'_> {
             self.update_identity(&record).await?;
         }
         write_status(&api, name, "MetaStoreTask", &status).await?;
-        // Do this only once the status records the result of the test restore.
+        // Delete the test restore Job only after the task status has recorded its result.
         if *step == TaskStep::SafetyBackup {
-            self.end_test_restore(&uid_of(&task)).await?;
+            self.clean_up_test_restore(&uid_of(&task)).await?;
             self.start_safety_backup(&task).await?;
         }
         if task.spec.undo.is_some() && status.finished_at.is_some() {
@@ -172,9 +172,9 @@ impl Applier<'_> {
     async fn start_job(
         &self,
         task: &MetaStoreTask,
-        make: impl FnOnce(&JobBuilder<'_>) -> Job,
+        build: impl FnOnce(&JobBuilder<'_>) -> Job,
     ) -> anyhow::Result<()> {
-        let job = make(&JobBuilder {
+        let job = build(&JobBuilder {
             owner: JobOwner {
                 kind: "MetaStoreTask",
                 name: &task.name_any(),
@@ -188,7 +188,7 @@ impl Applier<'_> {
         Ok(())
     }
 
-    pub(crate) async fn end_test_restore(&self, task_uid: &str) -> kube::Result<()> {
+    pub(crate) async fn clean_up_test_restore(&self, task_uid: &str) -> kube::Result<()> {
         let job = test_restore_job(self.cluster.name, task_uid);
         delete_lingering_job(&self.context.client, self.cluster.namespace, &job).await
     }

@@ -41,7 +41,7 @@ struct Arguments {
 }
 
 #[derive(Args)]
-#[command(next_help_heading = "Options of kubectl")]
+#[command(next_help_heading = "kubectl options")]
 struct Connection {
     /// Namespace. Default: the current context's namespace.
     #[arg(long, short, global = true)]
@@ -152,7 +152,7 @@ enum Verb {
     },
     /// Restore deleted keys to the running cluster after you confirm the plan. Exits with 3 if the plan skips keys.
     Undo(Box<Undo>),
-    /// Print old values. Without spec.history, metastore-history must be in your PATH.
+    /// Print past values of keys. Without spec.history, metastore-history must be in your PATH.
     Show {
         #[command(flatten)]
         keys: Keys,
@@ -292,13 +292,13 @@ struct Undo {
     /// Protected objects that may be deleted: claims, volumes, namespaces, crds, nodes, finalizers.
     #[arg(long, value_delimiter = ',')]
     allow_delete: Vec<String>,
-    /// First show the fields that would change, with Secrets masked. Has the same requirements as `log`.
+    /// First show a diff, with Secrets masked. Without spec.history, metastore-history must be in your PATH.
     #[arg(long)]
     diff: bool,
-    /// Only these Kubernetes resources, such as configmaps.
+    /// Restore only these Kubernetes resources, such as configmaps.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
-    /// Only the Kubernetes objects with these labels, such as app=front.
+    /// Restore only the Kubernetes objects with these labels, such as app=front.
     #[arg(long, short = 'l')]
     selector: Option<String>,
     /// Also write and delete keys with leases, such as locks.
@@ -603,7 +603,7 @@ impl Plugin {
             without: options.without,
             trust_encryption_keys: options.trust_encryption_keys,
         };
-        // Don't use a task for this: its status is size-limited and must not contain object data.
+        // Don't compute the diff in a task: a task's status is size-limited and must not contain object data.
         if options.diff {
             let arguments = undo.arguments().into_iter().chain(["--diff".to_owned()]).map(Some);
             let code = self.read_history(cluster, "undo", arguments).await?;
@@ -649,7 +649,7 @@ impl Plugin {
         }
     }
 
-    /// Runs a read-only `metastore-history` command in an archiver Pod, which has the store's credentials, or locally
+    /// Runs a read-only `metastore-history` command in an archiver Pod, which has the archive credentials, or locally
     /// if the cluster has no archive.
     async fn read_history(
         &self,
@@ -732,7 +732,9 @@ impl Plugin {
         let identity = maps.get_opt(&names::identity(&backup_object.spec.cluster_ref.name)).await?;
         let good = identity.and_then(|identity| identity.data?.remove("goodSpec"));
         let good = good.and_then(|text| serde_json::from_str(&text).ok());
-        let spec: ClusterSpec = good.or(source.map(|source| source.spec)).unwrap_or_default();
+        // Deserializing applies the CRD's defaults, unlike `Default`.
+        let defaults: ClusterSpec = serde_json::from_str("{}")?;
+        let spec = good.or(source.map(|source| source.spec)).unwrap_or(defaults);
         let object = MetaStoreCluster::new(to, spec.restored_from(backup));
         let created = self.clusters().create(&PostParams::default(), &object).await?;
         println!("metastorecluster/{to} created");
@@ -799,12 +801,12 @@ impl Plugin {
         let accept_data_loss = match accept_data_loss {
             Some(given) => given,
             None => {
-                let created = backup_object.status.unwrap_or_default();
+                let backup_status = backup_object.status.unwrap_or_default();
                 eprintln!(
                     "{name} will be restored to revision {} from {}. Later writes will be lost.\nType the cluster ID, {id}, \
                      to continue:",
-                    created.revision.unwrap_or(0),
-                    created.finished_at.map_or_else(String::new, |time| time.0.to_string()),
+                    backup_status.revision.unwrap_or(0),
+                    backup_status.finished_at.map_or_else(String::new, |time| time.0.to_string()),
                 );
                 let mut line = String::new();
                 std::io::stdin().read_line(&mut line)?;
@@ -948,9 +950,8 @@ impl Plugin {
         println!("{address}");
         let opener = if cfg!(target_os = "macos") { "open" } else { "xdg-open" };
         // Best effort: without a desktop, the printed URL is enough.
-        let quiet = || Stdio::null();
         let mut opener = Command::new(opener);
-        let _ = opener.arg(&address).stdout(quiet()).stderr(quiet()).status();
+        let _ = opener.arg(&address).stdout(Stdio::null()).stderr(Stdio::null()).status();
         tokio::signal::ctrl_c().await?;
         Ok(())
     }
@@ -980,7 +981,6 @@ fn is_running(pod: &Pod) -> bool {
     phase == Some("Running") && pod.metadata.deletion_timestamp.is_none()
 }
 
-/// Prints the result of a finished task.
 fn print_result(status: &TaskStatus) -> anyhow::Result<()> {
     let result = status.result.as_deref().unwrap_or_default();
     if status.phase != JobPhase::Succeeded {
@@ -990,7 +990,6 @@ fn print_result(status: &TaskStatus) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the name of the Secret with the client certificate.
 fn client_secret(spec: &ClusterSpec, name: &str) -> String {
     let secrets = spec.tls.issuer.as_ref().and_then(|i| i.secrets.as_ref());
     secrets.map_or_else(|| names::client_secret(name), |secrets| secrets.client.clone())
@@ -1007,7 +1006,7 @@ fn exit_code(status: std::process::ExitStatus) -> ExitCode {
     code.map_or(ExitCode::FAILURE, ExitCode::from)
 }
 
-/// A private temporary directory for keys, which is deleted on drop.
+/// A private temporary directory for TLS files, which is deleted on drop.
 struct ScratchDir(PathBuf);
 
 impl ScratchDir {
@@ -1051,13 +1050,13 @@ impl PortForward {
             .context("failed to run kubectl")?;
         let output = child.stdout.take().context("kubectl's stdout was not captured")?;
         let mut lines = BufReader::new(output).lines();
-        // Forwarding from 127.0.0.1:41231 -> 2379
+        // kubectl prints a line such as "Forwarding from 127.0.0.1:41231 -> 2379".
         let port = lines.find_map(|line| {
             let line = line.ok()?;
             let (_, rest) = line.split_once("127.0.0.1:")?;
             rest.split_whitespace().next()?.parse().ok()
         });
-        // Keep draining its output, or it will block.
+        // Keep draining stdout, or kubectl will block on a full pipe.
         std::thread::spawn(move || lines.for_each(drop));
         let Some(port) = port else {
             let _ = child.kill();

@@ -3,12 +3,12 @@
 use metastore_operator_api::Access;
 use metastore_operator_core::{KeyRange, USER_ROLE_PREFIX, UserChange, UserObservation};
 use metastore_proto::authpb::{Permission, permission::Type};
+use metastore_proto::error_text::EtcdError::{RoleNotFound, UserNotFound};
 use metastore_proto::etcdserverpb as pb;
 
 use super::{CHANGE_TIMEOUT, CallError, MemberClient, already_exists, with_timeout};
 
 impl MemberClient {
-    /// Returns the names of all roles.
     pub(crate) async fn roles(&self) -> Result<Vec<String>, CallError> {
         let request = self.request(pb::AuthRoleListRequest {}, CHANGE_TIMEOUT);
         let response = with_timeout(CHANGE_TIMEOUT, self.auth().role_list(request)).await?;
@@ -99,11 +99,10 @@ fn role_of(user: &str) -> String {
     format!("{USER_ROLE_PREFIX}{user}")
 }
 
-/// Maps "user or role not found" to `None`.
 fn none_if_missing<T>(result: Result<T, CallError>) -> Result<Option<T>, CallError> {
     match result {
         Ok(response) => Ok(Some(response)),
-        Err(CallError::Rejected(text)) if text.contains("name not found") => Ok(None),
+        Err(error) if error.is(UserNotFound) || error.is(RoleNotFound) => Ok(None),
         Err(error) => Err(error),
     }
 }

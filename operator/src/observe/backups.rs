@@ -35,7 +35,7 @@ pub(crate) async fn observe(
 }
 
 /// Summarizes a cluster's backups. A schedule's failure is reported until that same schedule succeeds, since other
-/// schedules may use other stores.
+/// schedules may use other backup stores.
 pub fn summarize(
     mut backups: Vec<MetaStoreBackup>,
     schedules: &[MetaStoreBackupSchedule],
@@ -99,7 +99,7 @@ fn summarize_sorted<'a>(
     observed
 }
 
-/// Resolves the backup to bootstrap from, or explains why it is unavailable. `None` if the spec names none.
+/// Resolves the backup to bootstrap from, or explains why it is unavailable. `None` if no restore is configured.
 pub(crate) async fn seed_restore(
     context: &Context,
     cluster: &Cluster<'_>,
@@ -109,7 +109,7 @@ pub(crate) async fn seed_restore(
     };
     let latest = restore.latest_or_empty.as_ref().map(|latest| {
         let own_directory = format!("{}/{}", cluster.namespace, cluster.name);
-        RestoreSource::of_artifact(
+        RestoreSource::from_artifact(
             latest.store.clone(),
             latest.cluster.as_ref().unwrap_or(&own_directory),
         )
@@ -124,7 +124,7 @@ pub(crate) async fn seed_restore(
     })))
 }
 
-/// Resolves an artifact, given directly or by backup reference. The inner error explains why there is none.
+/// Resolves an artifact, given directly or by backup reference. The inner error explains why it is unavailable.
 pub(crate) async fn artifact(
     context: &Context,
     namespace: &str,
@@ -143,7 +143,7 @@ pub(crate) async fn artifact(
     };
     let status = backup.status.unwrap_or_default();
     Ok(match status.artifact {
-        Some(artifact) => Ok(RestoreSource::of_artifact(backup.spec.store, &artifact)),
+        Some(artifact) => Ok(RestoreSource::from_artifact(backup.spec.store, &artifact)),
         None => Err(format!("the backup {name} is not complete")),
     })
 }

@@ -7,10 +7,11 @@ use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use metastore_operator_api::{MirrorStatus, names};
 use metastore_operator_core::{Login, MemberObservation, Probe, StorageState};
 use metastore_operator_resources::{CONFIG_FILE, Cluster};
+use metastore_proto::error_text::EtcdError;
 
 use super::secrets::Passwords;
 use crate::context::Context;
-use crate::member_client::{CallError, MemberClient, TlsFiles};
+use crate::member_client::{MemberClient, TlsFiles};
 
 pub(crate) fn clients_of(
     context: &Context,
@@ -26,7 +27,8 @@ pub(crate) fn clients_of(
             let pod = pods.get(&names::pod(&member.name))?;
             let address = pod.status.as_ref()?.pod_ip.clone()?;
             let address = if address.contains(':') { format!("[{address}]") } else { address };
-            // Until it restarts, a member uses the protocol from its own config. Prefer TLS if it serves both.
+            // Use the scheme from the member's own config, which may lag behind the spec. Prefer TLS if both are
+            // served.
             let is_encrypted =
                 serves_tls(&member.name, maps).unwrap_or(cluster.client_scheme() == "https");
             let (scheme, tls) = if is_encrypted { ("https", tls) } else { ("http", None) };
@@ -43,8 +45,8 @@ pub(crate) fn serves_tls(member: &str, maps: &BTreeMap<String, ConfigMap>) -> Op
     Some(file.contains("listen-client-urls: \"https"))
 }
 
-/// Logs in if authentication is or ever was enabled in the spec. Returns whether it is enabled in the cluster (`None`
-/// if no member responded), and which credentials were accepted.
+/// Authenticates the clients, trying each known password. Returns whether the cluster has auth enabled (`None` if
+/// unknown), and which credentials were accepted.
 pub(crate) async fn log_in(
     cluster: &Cluster<'_>,
     passwords: &Passwords,
@@ -52,18 +54,18 @@ pub(crate) async fn log_in(
 ) -> (Option<bool>, Login) {
     let Passwords { operator, desired_root, applied_root, root_secret_version: _ } = passwords;
     // Even an empty password reveals whether authentication is enabled.
-    let is_unknown = operator.is_none() && desired_root.is_none();
-    let empty_password = (is_unknown && cluster.spec.auth.enabled).then(String::new);
-    let as_operator = if desired_root.is_some() && desired_root != applied_root {
+    let has_no_password = operator.is_none() && desired_root.is_none();
+    let empty_password = (has_no_password && cluster.spec.auth.enabled).then(String::new);
+    let operator_login = if desired_root.is_some() && desired_root != applied_root {
         Login::RootPasswordChanged
     } else {
         Login::Operator
     };
     let attempts = [
-        (names::OPERATOR_USER, operator, as_operator),
+        (names::OPERATOR_USER, operator, operator_login),
         ("root", desired_root, Login::OnlyRoot),
         ("root", applied_root, Login::OnlyRoot),
-        ("root", &empty_password, Login::Refused),
+        ("root", &empty_password, Login::Rejected),
     ];
     let mut outcome = (None, Login::Unknown);
     for (user, password, login) in attempts {
@@ -77,8 +79,8 @@ pub(crate) async fn log_in(
                     }
                     return (Some(true), login);
                 }
-                Err(CallError::Rejected(text)) if text.contains("authentication failed") => {
-                    outcome = (Some(true), Login::Refused);
+                Err(error) if error.is(EtcdError::AuthFailed) => {
+                    outcome = (Some(true), Login::Rejected);
                     // The other members would reject it too.
                     break;
                 }

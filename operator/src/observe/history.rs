@@ -23,7 +23,6 @@ use crate::waiting::detailed_waiting_reason;
 
 /// Timeout of a status request. It is short, because the Pod responds from memory.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
-/// Maximum size of the response.
 const MAX_STATUS_BYTES: usize = 1 << 20;
 /// Maximum length of a Pod's error in the status.
 const MAX_ERROR_CHARS: usize = 600;
@@ -52,7 +51,7 @@ pub(crate) async fn observe(
             Err(error) => {
                 let cause = detailed_waiting_reason(client, pod).await;
                 let cause = cause.unwrap_or_else(|| format!("{error:#}"));
-                observed.problem = format!("the Pod {} does not respond: {cause}", pod.name_any());
+                observed.problem = format!("the Pod {} is not responding: {cause}", pod.name_any());
             }
         }
     }
@@ -73,14 +72,14 @@ pub(crate) async fn observe(
 }
 
 async fn fetch_status(pod: &Pod) -> anyhow::Result<HistoryReport> {
-    let address = address_of(pod).context("it has no address")?;
+    let address = address_of(pod).context("it has no IP address")?;
     let call = async {
         let client = HttpClient::builder(TokioExecutor::new()).build_http::<Body>();
         let response = client.get(format!("http://{address}/status").parse()?).await?;
         anyhow::Ok(axum::body::to_bytes(Body::new(response.into_body()), MAX_STATUS_BYTES).await?)
     };
     let body = tokio::time::timeout(STATUS_TIMEOUT, call).await;
-    let body = body.context("check the NetworkPolicies and its node")??;
+    let body = body.context("timed out; check the NetworkPolicies and the Pod's node")??;
     let mut report: HistoryReport = serde_json::from_slice(&body)?;
     report.error = report.error.chars().take(MAX_ERROR_CHARS).collect();
     Ok(report)
@@ -93,7 +92,7 @@ fn address_of(pod: &Pod) -> Option<SocketAddr> {
     Some(SocketAddr::new(pod.status.as_ref()?.pod_ip.as_ref()?.parse().ok()?, port))
 }
 
-/// Returns why the Deployment has no Pod: the message from Kubernetes, such as an exceeded quota, if there is one.
+/// Explains why the Deployment has no Pod, using its `ReplicaFailure` condition if present.
 async fn missing_pod_reason(client: &Client, cluster: &Cluster<'_>) -> kube::Result<String> {
     let name = names::history(cluster.name);
     let api: Api<Deployment> = Api::namespaced(client.clone(), cluster.namespace);

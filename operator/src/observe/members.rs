@@ -52,10 +52,10 @@ pub(crate) fn member(
             || (!set.owner_references().is_empty()
                 && !set.owner_references().iter().any(|owner| owner.uid == cluster.uid)),
         join_list,
-        lacks_config: false,
+        has_config_drift: false,
         lacks_tls: serves_tls(&name, maps) == Some(false),
         rejection: None,
-        templated_at: templated_at(set),
+        template_applied_at: template_applied_at(set),
         defragmented_at: annotation(DEFRAGMENTED_ANNOTATION).and_then(|time| time.parse().ok()),
         pod: pods.get(&names::pod(&name)).map(pod),
         claim: claims.get(&names::claim(&name)).map(claim),
@@ -66,7 +66,7 @@ pub(crate) fn member(
 }
 
 /// Whether a member's config is missing or out of date.
-pub(crate) fn lacks_config(
+pub(crate) fn has_config_drift(
     cluster: &Cluster<'_>,
     member: &MemberObservation,
     maps: &BTreeMap<String, ConfigMap>,
@@ -76,14 +76,14 @@ pub(crate) fn lacks_config(
     let Some(current) = map.and_then(|map| map.data.as_ref()?.get(CONFIG_FILE)) else {
         return true;
     };
-    // Joining members have their own rule, and members on an old template get the new config when they restart.
+    // The config of a joining member is checked separately. Members on an old template get theirs during the rollout.
     member.phase == MemberPhase::Running && member.template_hash == desired_template_hash && {
         config_file(cluster, &member.name, &MemberStart::Run) != *current
     }
 }
 
-/// When the operator last applied a new template. Annotations use merge patches, so they don't count.
-fn templated_at(set: &StatefulSet) -> Option<Timestamp> {
+/// The time of the operator's last server-side apply. Annotation updates are merge patches and do not affect it.
+fn template_applied_at(set: &StatefulSet) -> Option<Timestamp> {
     let mut entries = set.metadata.managed_fields.iter().flatten();
     let applied = entries.find(|entry| {
         entry.manager.as_deref() == Some(names::FIELD_MANAGER)
@@ -92,7 +92,7 @@ fn templated_at(set: &StatefulSet) -> Option<Timestamp> {
     Some(applied?.time.as_ref()?.0)
 }
 
-/// Looks up in Events why members are pending, when their Pods don't say.
+/// Records why members are pending, using warning Events when the Pod is missing or its status gives no cause.
 pub(crate) async fn add_waiting_reasons(
     client: &Client,
     children: &Children,
@@ -135,7 +135,7 @@ pub(crate) fn pod(pod: &Pod) -> PodObservation {
             .and_then(|container| tag_of(container.image.as_deref()?))
             .map(ToOwned::to_owned),
         node: pod.spec.as_ref().and_then(|spec| spec.node_name.clone()),
-        started_at: first_start(pod).or_else(|| pod.creation_timestamp().map(|time| time.0)),
+        started_at: first_start_time(pod).or_else(|| pod.creation_timestamp().map(|time| time.0)),
         template_hash: pod
             .annotations()
             .get(names::TEMPLATE_HASH_ANNOTATION)
@@ -154,7 +154,7 @@ fn restore_result(pod: &Pod) -> Option<String> {
 }
 
 /// When the server container started. `None` if it is not running or has restarted.
-fn first_start(pod: &Pod) -> Option<Timestamp> {
+fn first_start_time(pod: &Pod) -> Option<Timestamp> {
     let mut containers = pod.status.as_ref()?.container_statuses.iter().flatten();
     let server = containers.find(|container| container.name == names::SERVER_CONTAINER)?;
     let running = server.state.as_ref()?.running.as_ref()?;
@@ -162,11 +162,11 @@ fn first_start(pod: &Pod) -> Option<Timestamp> {
     (server.restart_count == 0).then_some(started_at)
 }
 
-/// Since when the kubelet has been overdue. It should acknowledge a new Pod at once, and stop one by its deletion
-/// timestamp, which includes the grace period. Uses only the Pod, since we may lack access to nodes.
+/// The deadline for the kubelet to start or terminate the Pod: its scheduling time or its deletion timestamp. The
+/// latter may be in the future. Derived from the Pod alone, since the operator may not have access to nodes.
 fn node_unresponsive_since(pod: &Pod) -> Option<Timestamp> {
-    if let Some(end) = &pod.metadata.deletion_timestamp {
-        return Some(end.0);
+    if let Some(deadline) = &pod.metadata.deletion_timestamp {
+        return Some(deadline.0);
     }
     pod.spec.as_ref()?.node_name.as_ref()?;
     let status = pod.status.as_ref();

@@ -8,7 +8,6 @@ use super::secrets::{Passwords, missing_passwords};
 use crate::context::Context;
 use crate::kubernetes::{self, ObjectState};
 
-/// Returns the desired shared objects for the observed state.
 pub(crate) fn desired_objects(
     context: &Context,
     cluster: &Cluster<'_>,
@@ -24,7 +23,7 @@ pub(crate) fn desired_objects(
     let mut objects = shared_objects(cluster, voters, may_serve, context.capabilities());
     let uses_tls = observed.service_uses_tls(cluster.spec);
     objects.extend(history_objects(cluster, uses_tls, &observed.history.secrets_hash));
-    objects.into_iter().map(kubernetes::with_hash).collect()
+    objects.into_iter().map(kubernetes::with_applied_hash).collect()
 }
 
 /// Returns the shared objects to delete if they exist.
@@ -37,12 +36,11 @@ pub(crate) fn obsolete_objects(
     metastore_operator_resources::obsolete_objects(cluster, &desired, context.capabilities())
 }
 
-/// Returns the display name of an object that is to be deleted.
-pub(crate) fn obsolete_title(object: &serde_json::Value) -> String {
-    format!("{} (no longer needed)", kubernetes::title(object))
+pub(crate) fn obsolete_display_name(object: &serde_json::Value) -> String {
+    format!("{} (no longer needed)", kubernetes::display_name(object))
 }
 
-/// Returns the names of the shared objects that are stale, missing (a subset of stale), and owned by someone else.
+/// Returns three lists of object names: stale, missing (a subset of stale), and foreign (not managed by us).
 pub(crate) async fn stale_objects(
     context: &Context,
     cluster: &Cluster<'_>,
@@ -57,24 +55,27 @@ pub(crate) async fn stale_objects(
     let (mut missing, mut foreign) = (Vec::new(), Vec::new());
     let desired = desired_objects(context, cluster, observed);
     let obsolete = obsolete_objects(context, cluster, observed);
-    // Fetch concurrently, since each round trip takes milliseconds.
     let find = |object| kubernetes::find(&context.client, object);
-    let (state, obsolete_states) = tokio::try_join!(
+    let (desired_states, obsolete_states) = tokio::try_join!(
         try_join_all(desired.iter().map(find)),
         try_join_all(obsolete.iter().map(find)),
     )?;
-    for (object, state) in desired.iter().zip(state) {
-        missing.extend((state == ObjectState::Missing).then(|| kubernetes::title(object)));
+    for (object, state) in desired.iter().zip(desired_states) {
+        missing.extend((state == ObjectState::Missing).then(|| kubernetes::display_name(object)));
         match state {
             ObjectState::UpToDate | ObjectState::Terminating => {}
-            ObjectState::Foreign => foreign.push(kubernetes::title(object)),
-            ObjectState::Missing | ObjectState::Different => stale.push(kubernetes::title(object)),
+            ObjectState::Foreign => foreign.push(kubernetes::display_name(object)),
+            ObjectState::Missing | ObjectState::Drifted => {
+                stale.push(kubernetes::display_name(object))
+            }
         }
     }
     for (object, state) in obsolete.iter().zip(obsolete_states) {
         match state {
             ObjectState::Missing | ObjectState::Terminating | ObjectState::Foreign => {}
-            ObjectState::UpToDate | ObjectState::Different => stale.push(obsolete_title(object)),
+            ObjectState::UpToDate | ObjectState::Drifted => {
+                stale.push(obsolete_display_name(object))
+            }
         }
     }
     Ok((stale, missing, foreign))

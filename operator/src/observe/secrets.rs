@@ -14,7 +14,6 @@ use crate::kubernetes::secret_text;
 pub(crate) struct Passwords {
     /// The password of the operator's user.
     pub(crate) operator: Option<String>,
-    /// The desired root password.
     pub(crate) desired_root: Option<String>,
     /// The root password that was last set.
     pub(crate) applied_root: Option<String>,
@@ -42,7 +41,8 @@ impl Passwords {
 
 /// Returns the password Secrets to create as (name, user, password). A `None` password must be generated.
 ///
-/// A deleted root Secret gets its old password back. A new one is only generated if it can be applied.
+/// A deleted root Secret is recreated with the last applied password. A new root password is generated only if the
+/// operator can set it in the cluster.
 pub(crate) fn missing_passwords(
     cluster: &Cluster<'_>,
     observed: &Observation,

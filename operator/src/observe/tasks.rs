@@ -12,7 +12,7 @@ use metastore_operator_resources::{Cluster, claim};
 use super::backups::artifact;
 use crate::context::Context;
 use crate::job_state::{job_state, undo_state};
-use crate::kubernetes::{list_if_defined, rejection, uid_of};
+use crate::kubernetes::{dry_run_error, list_if_defined, uid_of};
 
 pub(crate) async fn observe(
     context: &Context,
@@ -62,8 +62,8 @@ pub(crate) fn undo_job(cluster: &str, task_uid: &str) -> String {
 
 /// Name of the backup taken before a task discards the current data.
 pub(crate) fn safety_backup(cluster: &str, task_uid: &str) -> String {
-    let short = task_uid.chars().filter(char::is_ascii_alphanumeric);
-    format!("{cluster}-{}", short.take(8).collect::<String>())
+    let uid_chars = task_uid.chars().filter(char::is_ascii_alphanumeric);
+    format!("{cluster}-{}", uid_chars.take(8).collect::<String>())
 }
 
 /// Name of the Job that test-restores a backup.
@@ -101,7 +101,7 @@ pub(crate) async fn observe_restore(
         task: task.name.clone(),
         source: source.await?,
         test_restore,
-        claim_rejection: rejection(client, &claim).await,
+        claim_rejection: dry_run_error(client, &claim).await,
         safety_backup: safety.map(|backup| backup.status.unwrap_or_default().phase),
     }))
 }

@@ -50,7 +50,7 @@ pub(crate) async fn read_node_affinity(
     claims: &BTreeMap<String, PersistentVolumeClaim>,
     members: &mut [MemberObservation],
 ) -> kube::Result<()> {
-    // If we may not read nodes, we may not read PersistentVolumes either.
+    // An operator without permission to read nodes cannot read PersistentVolumes either.
     if nodes.is_empty() {
         return Ok(());
     }
@@ -64,7 +64,7 @@ pub(crate) async fn read_node_affinity(
         let Some(name) = spec.and_then(|spec| spec.volume_name.as_ref()) else { continue };
         claim.node_affinity = match volumes.get(name).await {
             Ok(volume) => volume.spec.and_then(|spec| spec.node_affinity?.required),
-            // A hand-written role may lack this permission. Keep managing the members anyway.
+            // A custom ClusterRole may lack this permission. Keep managing the members anyway.
             Err(kube::Error::Api(status)) if [403, 404].contains(&status.code) => None,
             Err(error) => return Err(error),
         };
@@ -72,8 +72,8 @@ pub(crate) async fn read_node_affinity(
     Ok(())
 }
 
-/// Finds members by PVC name whose PVCs have lost their labels, so that we don't bootstrap an empty cluster next to
-/// their data.
+/// Infers member names from PVCs that have lost their labels. This prevents bootstrapping an empty cluster while the
+/// old data still exists.
 pub(crate) async fn unlabelled_members(
     client: &Client,
     namespace: &str,
@@ -86,11 +86,11 @@ pub(crate) async fn unlabelled_members(
     let claims = claims.iter().filter(is_unlabelled);
     let members = claims.filter_map(|claim| {
         let name = claim.name_any();
-        let random = name.strip_prefix(cluster)?.strip_prefix('-')?;
-        let random = random.strip_suffix("-data")?;
-        let is_random =
-            random.len() == NAME_SUFFIX_LENGTH && random.bytes().all(|b| ALPHABET.contains(&b));
-        is_random.then(|| format!("{cluster}-{random}"))
+        let suffix = name.strip_prefix(cluster)?.strip_prefix('-')?;
+        let suffix = suffix.strip_suffix("-data")?;
+        let is_generated =
+            suffix.len() == NAME_SUFFIX_LENGTH && suffix.bytes().all(|b| ALPHABET.contains(&b));
+        is_generated.then(|| format!("{cluster}-{suffix}"))
     });
     Ok(members.collect())
 }

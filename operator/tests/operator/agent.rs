@@ -18,23 +18,23 @@ use prost::Message;
 const SHORT_IDLE_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// A fake member that sends part of a snapshot and then either disconnects or stalls.
-async fn member(disconnects: bool) -> MemberClient {
+async fn faulty_member(disconnects: bool) -> MemberClient {
     let response = move || async move {
-        let part = SnapshotResponse {
+        let chunk = SnapshotResponse {
             remaining_bytes: 100,
             blob: Bytes::from_static(b"half"),
             ..SnapshotResponse::default()
         };
-        let part = part.encode_to_vec();
+        let chunk = chunk.encode_to_vec();
         let mut frame = vec![0];
-        frame.extend(u32::try_from(part.len()).unwrap().to_be_bytes());
-        frame.extend(part);
-        let parts = futures::stream::iter([Ok(Bytes::from(frame))]);
+        frame.extend(u32::try_from(chunk.len()).unwrap().to_be_bytes());
+        frame.extend(chunk);
+        let chunks = futures::stream::iter([Ok(Bytes::from(frame))]);
         let body = if disconnects {
-            let cut = futures::stream::iter([Err(std::io::Error::other("cut"))]);
-            Body::from_stream(parts.chain(cut))
+            let reset = futures::stream::iter([Err(std::io::Error::other("reset"))]);
+            Body::from_stream(chunks.chain(reset))
         } else {
-            Body::from_stream(parts.chain(futures::stream::pending()))
+            Body::from_stream(chunks.chain(futures::stream::pending()))
         };
         ([("content-type", "application/grpc")], body).into_response()
     };
@@ -62,11 +62,11 @@ fn hashes_are_compared_only_at_the_same_compact_revision() {
 async fn truncated_or_stalled_snapshot_download_fails() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("snapshot.db");
-    let client = member(true).await;
+    let client = faulty_member(true).await;
     let outcome = download_snapshot(&client, &file, SNAPSHOT_IDLE_TIMEOUT).await;
     assert!(outcome.is_err(), "{outcome:?}");
 
-    let client = member(false).await;
+    let client = faulty_member(false).await;
     let error = download_snapshot(&client, &file, SHORT_IDLE_TIMEOUT).await.unwrap_err();
     assert!(error.to_string().contains("has sent nothing"), "{error:#}");
 }
@@ -83,7 +83,7 @@ async fn new_pod_retries_until_the_member_is_reachable() {
 }
 
 #[tokio::test]
-async fn the_latest_backup_is_the_newest_complete_one_of_any_cluster_id() {
+async fn bootstrap_selects_newest_complete_backup_across_cluster_ids() {
     let directory = tempfile::tempdir().unwrap();
     let store = object_store::local::LocalFileSystem::new_with_prefix(directory.path()).unwrap();
     let write = |path: &str, content: &str| {
@@ -92,7 +92,7 @@ async fn the_latest_backup_is_the_newest_complete_one_of_any_cluster_id() {
         std::fs::write(path, content).unwrap();
     };
     assert_eq!(bootstrap_artifact(&store, "n/c", "n/c").await.unwrap(), None);
-    // The newest backup is written first, as can happen when a store is copied.
+    // The newest backup is written first, as can happen when a backup store is copied.
     for (artifact, second) in [("n/c/1/a.db", 30), ("n/c/2/b.db", 20), ("n/c2/3/c.db", 40)] {
         let created_at = jiff::Timestamp::from_second(second).ok();
         let report = BackupReport { created_at, ..BackupReport::default() };
@@ -103,12 +103,13 @@ async fn the_latest_backup_is_the_newest_complete_one_of_any_cluster_id() {
         bootstrap_artifact(&store, "n/c", "n/c").await.unwrap().as_deref(),
         Some("n/c/1/a.db")
     );
-    let of_other = async |own_directory| bootstrap_artifact(&store, own_directory, "n/c2").await;
+    let choose_backup =
+        async |own_directory| bootstrap_artifact(&store, own_directory, "n/c2").await;
     write("n/new/history/retention.json", "");
-    assert_eq!(of_other("n/new").await.unwrap().as_deref(), Some("n/c2/3/c.db"));
-    assert_eq!(of_other("n/c").await.unwrap().as_deref(), Some("n/c/1/a.db"));
+    assert_eq!(choose_backup("n/new").await.unwrap().as_deref(), Some("n/c2/3/c.db"));
+    assert_eq!(choose_backup("n/c").await.unwrap().as_deref(), Some("n/c/1/a.db"));
     write("n/new/history/1/segment", "");
-    assert!(of_other("n/new").await.unwrap_err().to_string().contains("history archive"));
+    assert!(choose_backup("n/new").await.unwrap_err().to_string().contains("history archive"));
     assert!(bootstrap_artifact(&store, "n/new", "n/new").await.is_err());
     write("n/c/2/damaged.db.manifest.json", "{");
     assert!(bootstrap_artifact(&store, "n/c", "n/c").await.is_err());

@@ -46,7 +46,7 @@ fn new_certificate_is_not_immediately_due_for_renewal() {
     });
 }
 
-fn authority(cluster: &Cluster<'_>) -> CertificateAuthority {
+fn test_ca(cluster: &Cluster<'_>) -> CertificateAuthority {
     CertificateAuthority {
         current: new_ca(cluster).unwrap(),
         next: None,
@@ -61,26 +61,26 @@ fn leaf(names: &[&str]) -> Leaf {
         secret: "leaf".into(),
         dns_names: names.iter().map(ToString::to_string).collect(),
         is_server: true,
-        authority: Some("c-ca".into()),
+        ca: Some("c-ca".into()),
     }
 }
 
-fn leaf_secret(authority: &CertificateAuthority) -> Secret {
-    let issuer = authority.issuer().unwrap();
+fn leaf_secret(ca: &CertificateAuthority) -> Secret {
+    let issuer = ca.issuer().unwrap();
     let (certificate, key) = sign(&leaf(&["c.n.svc"]), &issuer, Duration::from_secs(3600)).unwrap();
-    let texts = [("tls.crt", certificate), ("tls.key", key), ("ca.crt", authority.trusted())];
-    secret_object(Default::default(), &texts)
+    let entries = [("tls.crt", certificate), ("tls.key", key), ("ca.crt", ca.trust_bundle())];
+    secret_object(Default::default(), &entries)
 }
 
 #[test]
 fn certificate_is_reissued_for_a_new_name_and_before_expiry() {
     with_cluster(0, |cluster| {
-        let authority = authority(cluster);
-        let secret = leaf_secret(&authority);
+        let ca = test_ca(cluster);
+        let secret = leaf_secret(&ca);
         let is_due = |names: &[&str], minutes: i64| {
             let now = Timestamp::now();
-            let renewed_until = now + jiff::SignedDuration::from_mins(minutes);
-            leaf(names).is_due(Some(&secret), Some(&authority), now, renewed_until)
+            let renewal_horizon = now + jiff::SignedDuration::from_mins(minutes);
+            leaf(names).is_due(Some(&secret), Some(&ca), now, renewal_horizon)
         };
         assert!(!is_due(&["c.n.svc"], 30));
         assert!(!is_due(&["c.n.svc", "127.0.0.1"], 30));
@@ -95,14 +95,14 @@ fn certificate_is_reissued_for_a_new_name_and_before_expiry() {
 fn not_yet_valid_certificates_are_reissued() {
     let before = |hours: i64| Timestamp::now() - jiff::SignedDuration::from_hours(hours);
     with_cluster(0, |cluster| {
-        let authority = authority(cluster);
-        let secret = leaf_secret(&authority);
+        let ca = test_ca(cluster);
+        let secret = leaf_secret(&ca);
         for (hours, is_due, step) in [(23, false, None), (25, true, Some(RotationStep::Introduce))]
         {
             let now = before(hours);
             let leaf = leaf(&["c.n.svc"]);
-            assert_eq!(leaf.is_due(Some(&secret), Some(&authority), now, now), is_due);
-            assert_eq!(authority.next_step(cluster, now), step);
+            assert_eq!(leaf.is_due(Some(&secret), Some(&ca), now, now), is_due);
+            assert_eq!(ca.next_step(cluster, now), step);
         }
     });
 }
@@ -111,11 +111,11 @@ fn not_yet_valid_certificates_are_reissued() {
 fn ca_rotates_in_three_steps_with_delays() {
     let later = |hours: i64| Timestamp::now() + jiff::SignedDuration::from_hours(hours);
     with_cluster(1, |cluster| {
-        let first = authority(cluster);
+        let first = test_ca(cluster);
         // Each step round-trips the CA through its Secret.
         let step = |before: &CertificateAuthority, step: RotationStep, hours: i64| {
             let after = before.after(step, cluster).unwrap();
-            let mut secret = after.change(None, cluster, later(hours));
+            let mut secret = after.patch(None, cluster, later(hours));
             let data = secret["data"].as_object_mut().unwrap();
             data.retain(|_, value| !value.is_null());
             secret["metadata"]["resourceVersion"].take();
@@ -131,27 +131,27 @@ fn ca_rotates_in_three_steps_with_delays() {
         // The signer is unchanged but the trust bundle has grown, so the Secret must be rewritten.
         assert_eq!(both.current, first.current);
         assert!(!both.has_signed(&old_leaf));
-        assert_eq!(both.trusted().matches("BEGIN CERTIFICATE").count(), 2);
+        assert_eq!(both.trust_bundle().matches("BEGIN CERTIFICATE").count(), 2);
 
         let switched = step(&both, RotationStep::Switch, 2);
         assert_eq!(switched.next_step(cluster, later(2)), None);
-        assert_eq!(switched.next_step(cluster, later(4)), Some(RotationStep::Forget));
+        assert_eq!(switched.next_step(cluster, later(4)), Some(RotationStep::Retire));
         assert_ne!(switched.current, first.current);
         assert!(!switched.has_signed(&leaf_secret(&both)), "signed by the old CA");
-        let trusted = both.trusted();
-        assert!(trusted.contains(&switched.current.0), "it was trusted before it signed");
-        assert!(switched.trusted().contains(&first.current.0));
+        let trust_bundle = both.trust_bundle();
+        assert!(trust_bundle.contains(&switched.current.0), "the new CA was already trusted");
+        assert!(switched.trust_bundle().contains(&first.current.0));
 
-        let done = step(&switched, RotationStep::Forget, 4);
-        assert_eq!(done.trusted(), switched.current.0);
+        let done = step(&switched, RotationStep::Retire, 4);
+        assert_eq!(done.trust_bundle(), switched.current.0);
         assert_eq!(
             done.next_step(cluster, later(100)),
             None,
             "a requested rotation runs only once"
         );
         // The CA also rotates automatically before it expires.
-        let years = 9 * 366 * 24;
-        assert_eq!(done.next_step(cluster, later(years)), Some(RotationStep::Introduce));
+        let nine_years = 9 * 366 * 24;
+        assert_eq!(done.next_step(cluster, later(nine_years)), Some(RotationStep::Introduce));
     });
 }
 
@@ -166,11 +166,11 @@ fn members_trust_the_operator_ca_before_it_replaces_another_issuer() {
     });
     with_cluster(0, |cluster| {
         let cluster = Cluster { spec: &spec, ..cluster.clone() };
-        let other = authority(&cluster);
+        let other = test_ca(&cluster);
         let mut presented = leaf_secret(&other);
         let leaf = leaf(&["c.n.svc"]);
-        let is_due = |presented: &Secret, authority: &CertificateAuthority| {
-            leaf.is_due(Some(presented), Some(authority), later(0), later(30))
+        let is_due = |presented: &Secret, ca: &CertificateAuthority| {
+            leaf.is_due(Some(presented), Some(ca), later(0), later(30))
         };
         // The initial state of the CA when members already have certificates.
         let both = CertificateAuthority {
@@ -179,33 +179,35 @@ fn members_trust_the_operator_ca_before_it_replaces_another_issuer() {
             step_at: Some(later(0)),
             ..other.clone()
         };
-        assert!(is_due(&presented, &both), "they do not trust the new one yet");
-        let trusted = ByteString(both.trusted().into_bytes());
-        presented.data.as_mut().unwrap().insert("ca.crt".into(), trusted);
-        assert!(!is_due(&presented, &both), "they keep their certificate");
+        assert!(is_due(&presented, &both), "the trust bundle lacks the new CA");
+        let trust_bundle = ByteString(both.trust_bundle().into_bytes());
+        presented.data.as_mut().unwrap().insert("ca.crt".into(), trust_bundle);
+        assert!(!is_due(&presented, &both), "the certificate is not reissued yet");
         assert_eq!(both.next_step(&cluster, later(5)), None);
         assert_eq!(both.next_step(&cluster, later(11)), Some(RotationStep::Switch));
 
         let switched = both.after(RotationStep::Switch, &cluster).unwrap();
-        assert!(is_due(&presented, &switched), "the new one signs");
-        assert!(switched.trusted().contains(&other.current.0));
+        assert!(is_due(&presented, &switched), "the new CA must reissue the certificate");
+        assert!(switched.trust_bundle().contains(&other.current.0));
         assert!(!is_due(&leaf_secret(&switched), &switched));
     });
 }
 
 /// The user switched to cert-manager and is now switching back.
 #[test]
-fn untrusted_ca_gets_a_successor_that_is_trusted_before_it_signs() {
+fn displaced_ca_is_rotated_before_signing() {
     with_cluster(0, |cluster| {
-        let (former, other) = (authority(cluster), authority(cluster));
-        let after = |trusted: Option<String>| former.rotate_if_displaced(trusted, cluster).unwrap();
+        let (former, other) = (test_ca(cluster), test_ca(cluster));
+        let after = |trust_bundle: Option<String>| {
+            former.rotate_if_displaced(trust_bundle, cluster).unwrap()
+        };
         assert_eq!(after(None), None);
-        assert_eq!(after(Some(other.trusted() + &former.trusted())), None);
-        let successor = after(Some(other.trusted())).unwrap();
-        assert!(successor.trusted().contains(&other.current.0));
+        assert_eq!(after(Some(other.trust_bundle() + &former.trust_bundle())), None);
+        let successor = after(Some(other.trust_bundle())).unwrap();
+        assert!(successor.trust_bundle().contains(&other.current.0));
         assert!(!successor.may_sign());
         // Idempotent, in case the operator crashes before it writes the certificates.
-        let again = successor.rotate_if_displaced(Some(other.trusted()), cluster);
+        let again = successor.rotate_if_displaced(Some(other.trust_bundle()), cluster);
         assert_eq!(again.unwrap(), None);
     });
 }

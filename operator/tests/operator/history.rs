@@ -21,7 +21,7 @@ use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// Unless it is escaped, Kubernetes expands `$$` to `$`.
+/// Contains `$$` to test escaping: Kubernetes expands `$$` to `$` in container arguments and environment variables.
 const PREFIX: &str = "shop$$/";
 
 /// A fake node that maps container paths to a temporary directory and Service addresses to a local member.
@@ -42,13 +42,7 @@ impl Node {
         #[allow(deprecated, reason = "users have X25519 keys")]
         let key = age::x25519::Identity::generate().to_string();
         fs::write(dir.path().join("key/age.key"), key.expose_secret()).unwrap();
-        let platform = Platform {
-            server_repository: String::new(),
-            server_version: String::new(),
-            operator_image: String::new(),
-            operator_namespace: String::new(),
-            ..Platform::default()
-        };
+        let platform = Platform::default();
         let (member, spec) =
             (Member::start(subject()).await, serde_json::from_value(spec).unwrap());
         Self { dir, member, port: free_port(), spec, platform }
@@ -120,7 +114,7 @@ impl Node {
     }
 
     async fn wait_until_archived(&self, revision: i64) {
-        eventually("the revision is stored", TIMEOUT, || async {
+        eventually("the revision is archived", TIMEOUT, || async {
             let url = format!("http://127.0.0.1:{}/status", self.port);
             let body = Command::new("curl").args(["-s", &url]).output().await.unwrap().stdout;
             match serde_json::from_slice::<HistoryReport>(&body) {
@@ -162,11 +156,11 @@ impl Node {
 async fn undo_without_an_archive_is_limited_by_the_last_compaction() {
     let node = Node::start(json!({})).await;
     let revision = node.put_and_delete_keys().await;
-    let what = format!("prefix={PREFIX}");
-    let plan = node.undo(json!({"target": what, "dryRun": true})).await.unwrap();
+    let target = format!("prefix={PREFIX}");
+    let plan = node.undo(json!({"target": target, "dryRun": true})).await.unwrap();
     assert_eq!((plan.revision, plan.create, plan.written), (revision, 3, 0), "{plan:?}");
     node.compact().await;
-    let error = node.undo(json!({"target": what, "at": revision.to_string()})).await.unwrap_err();
+    let error = node.undo(json!({"target": target, "at": revision.to_string()})).await.unwrap_err();
     assert!(error.contains("compacted"), "{error}");
 }
 
@@ -201,10 +195,10 @@ async fn archived_history_supports_verify_restore_and_undo() {
     let admin = MemberClient::new(&node.member.endpoint(), "localhost", None).unwrap();
     admin.enable_auth("root", "password").await.unwrap();
     node.spec.auth.enabled = true;
-    let what = format!("prefix={PREFIX}");
-    let plan = node.undo(json!({"target": what, "dryRun": true})).await.unwrap();
+    let target = format!("prefix={PREFIX}");
+    let plan = node.undo(json!({"target": target, "dryRun": true})).await.unwrap();
     assert_eq!((plan.revision, plan.create), (revision, 3), "{plan:?}");
-    let undo = json!({"target": what, "at": revision.to_string()});
+    let undo = json!({"target": target, "at": revision.to_string()});
     let done = node.undo(undo).await.unwrap();
     assert_eq!((done.written, done.not_written), (3, 0), "{done:?}");
     let (_, revert) = done.text.trim_end().split_once("kubectl metastore undo -n n c ").unwrap();

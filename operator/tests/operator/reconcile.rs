@@ -14,7 +14,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ManagedFieldsEntry, ObjectM
 use kube::runtime::controller::Action as Requeue;
 use metastore_operator::settings::Settings;
 use metastore_operator::testing::{
-    Context, client_with_timeout, contains, counters_are_due, make_context, pass,
+    Context, client_with_timeout, contains, counters_are_due, make_context, reconcile_once,
 };
 use metastore_operator_api::{
     ClusterSpec, ClusterStatus, MemberStatus, MetaStoreCluster, MirrorStatus, names,
@@ -39,10 +39,8 @@ mod users;
 use faults::{Fault, FaultInjector};
 use members::{Addresses, ClusterState, Running};
 
-const BODY_BYTES_MAX: usize = 1 << 20;
-/// More passes than any test needs.
-const PASSES_MAX: usize = 60;
-/// Much longer than the fake server takes to respond.
+const MAX_BODY_BYTES: usize = 1 << 20;
+const MAX_PASSES: usize = 60;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// The timeout under fault injection, where requests often hang and spurious timeouts are harmless.
 const SHORT_REQUEST_TIMEOUT: Duration = Duration::from_millis(300);
@@ -86,10 +84,10 @@ enum CrashPolicy {
 #[derive(Default)]
 struct Server {
     world: Mutex<World>,
-    /// Writes that changed something; the next field holds those that did not.
+    /// Writes that changed state.
     changes: Mutex<Vec<String>>,
     noop_calls: Mutex<Vec<String>>,
-    /// The number of calls to the slow method.
+    /// The number of calls to `World::slow_method`.
     slow_calls: Mutex<u32>,
     crash_policy: Mutex<CrashPolicy>,
     /// Notified when the operator crashes.
@@ -110,7 +108,7 @@ impl Server {
         let crashes = match *self.crash_policy.lock() {
             CrashPolicy::None => false,
             CrashPolicy::Each => true,
-            CrashPolicy::One(number) => changes.len() == number + 1,
+            CrashPolicy::One(index) => changes.len() == index + 1,
         };
         if crashes {
             self.crashed.notify_one();
@@ -148,8 +146,9 @@ impl Server {
         let has_finalizer = metadata.is_some_and(|metadata| metadata["finalizers"].is_array());
         match *method {
             Method::DELETE if has_finalizer => {
-                let leaving = json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}});
-                merge(after.get_or_insert_default(), leaving);
+                let terminating =
+                    json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}});
+                merge(after.get_or_insert_default(), terminating);
             }
             Method::DELETE => after = None,
             Method::PATCH if is_status => {
@@ -359,13 +358,13 @@ impl World {
                 continue;
             };
             let member = running.get(name);
-            let serves =
+            let ready =
                 member.is_some_and(|member| Some(member.id) != *repairing) && state.leader != 0;
             pod["status"] = json!({
                 "phase": "Running",
                 "startTime": "2026-01-01T00:00:00Z",
                 "podIP": member.map(|member| member.address.to_string()),
-                "conditions": [{"type": "Ready", "status": if serves { "True" } else { "False" }}],
+                "conditions": [{"type": "Ready", "status": if ready { "True" } else { "False" }}],
             });
         }
     }
@@ -416,7 +415,7 @@ fn failure(code: u16) -> Response {
 
 /// Drops the connection in the middle of the response.
 fn drop_connection() -> Response {
-    let error = std::io::Error::other("cut");
+    let error = std::io::Error::other("connection reset");
     let body = futures::stream::iter([Ok(axum::body::Bytes::from("{")), Err(error)]);
     axum::body::Body::from_stream(body).into_response()
 }
@@ -424,46 +423,46 @@ fn drop_connection() -> Response {
 async fn handle(server: &Arc<Server>, request: Request) -> Response {
     let (parts, body) = request.into_parts();
     let path = parts.uri.path().to_owned();
-    let body = axum::body::to_bytes(body, BODY_BYTES_MAX).await.unwrap();
+    let body = axum::body::to_bytes(body, MAX_BODY_BYTES).await.unwrap();
     let mut body: Value = serde_json::from_slice(&body).unwrap_or_default();
-    if let Some(start) = body["metadata"]["generateName"].as_str() {
+    if let Some(prefix) = body["metadata"]["generateName"].as_str() {
         let uid = server.changes.lock().len().to_string();
-        let metadata = json!({"name": format!("{start}{uid}"), "uid": uid});
+        let metadata = json!({"name": format!("{prefix}{uid}"), "uid": uid});
         merge(&mut body["metadata"], metadata);
     }
     let node = path.strip_prefix("/api/v1/").filter(|rest| !rest.starts_with("namespaces/"));
     let Some(rest) = path.split_once("/namespaces/n/").map(|(_, rest)| rest).or(node) else {
         return StatusCode::NOT_FOUND.into_response();
     };
-    let words: Vec<_> = rest.split('/').collect();
+    let segments: Vec<_> = rest.split('/').collect();
     let is_dry_run = parts.uri.query().is_some_and(|query| query.contains("dryRun"));
-    if is_dry_run || words[0] == "events" && parts.method != Method::GET {
+    if is_dry_run || segments[0] == "events" && parts.method != Method::GET {
         server.world.lock().events.extend(body["reason"].as_str().map(ToOwned::to_owned));
         return axum::Json(body).into_response();
     }
-    let or_missing = |object: Option<Value>| {
+    let or_not_found = |object: Option<Value>| {
         object.map_or_else(|| failure(404), |object| axum::Json(object).into_response())
     };
     if parts.method == Method::GET {
-        let Some(name) = words.get(1) else {
-            return axum::Json(server.list(words[0])).into_response();
+        let Some(name) = segments.get(1) else {
+            return axum::Json(server.list(segments[0])).into_response();
         };
-        let path = format!("{}/{name}", words[0]);
-        return or_missing(server.world.lock().objects.get(&path).cloned());
+        let path = format!("{}/{name}", segments[0]);
+        return or_not_found(server.world.lock().objects.get(&path).cloned());
     }
-    let name = words.get(1).copied().or(body["metadata"]["name"].as_str());
-    let path = format!("{}/{}", words[0], name.unwrap());
+    let name = segments.get(1).copied().or(body["metadata"]["name"].as_str());
+    let path = format!("{}/{}", segments[0], name.unwrap());
     if parts.method == Method::POST && server.world.lock().objects.contains_key(&path) {
         return failure(409);
     }
-    let (object, change) = server.write(&parts.method, &path, words.len() > 2, &body);
+    let (object, change) = server.write(&parts.method, &path, segments.len() > 2, &body);
     if let Some(change) = change
         && server.crashes_after_change(change)
     {
         // The caller gets no response.
         std::future::pending::<()>().await;
     }
-    or_missing(object)
+    or_not_found(object)
 }
 
 struct Harness {
@@ -520,7 +519,7 @@ impl Harness {
         let router = axum::Router::new().fallback(serve).with_state(server.clone());
         tokio::spawn(async move { axum::serve(listener, router).await.unwrap() });
         let mut config = kube::Config::new(url.parse().unwrap());
-        // Loading the system roots takes longer than a pass, and nothing here uses TLS.
+        // Loading the system root CAs takes longer than a pass, and nothing here uses TLS.
         config.root_cert = Some(Vec::new());
         let client = client_with_timeout(&config, request_timeout).unwrap();
         Self {
@@ -540,7 +539,7 @@ impl Harness {
         tokio::select! {
             biased;
             () = self.server.crashed.notified() => None,
-            outcome = Box::pin(pass(&object, &self.context)) => Some(outcome),
+            outcome = Box::pin(reconcile_once(&object, &self.context)) => Some(outcome),
         }
     }
 
@@ -552,7 +551,7 @@ impl Harness {
 
     /// Runs passes until one changes nothing.
     async fn settle(&self) {
-        for _ in 0..PASSES_MAX {
+        for _ in 0..MAX_PASSES {
             let before = self.server.changes.lock().len();
             if self.pass().await && self.server.changes.lock().len() == before {
                 return;
@@ -631,7 +630,7 @@ async fn flapping_pod_status_does_not_starve_actions() {
         world.objects.insert("pods/c-seed-0".to_owned(), pod);
         world.at("metastoreclusters/c")["spec"]["config"]["logLevel"] = json!("warn");
     }
-    for _ in 0..PASSES_MAX {
+    for _ in 0..MAX_PASSES {
         harness.pass().await;
         if hash(&harness) != old {
             return;

@@ -50,7 +50,7 @@ fn identity_round_trips_through_its_config_map() {
             task: "back".into(),
             cluster_id: 7,
             storage_bytes: 1 << 30,
-            source: RestoreSource::of_artifact(BackupStore::default(), "n/a/1/b.db"),
+            source: RestoreSource::from_artifact(BackupStore::default(), "n/a/1/b.db"),
             min_revision: 5,
             is_clearing: true,
         }),
@@ -94,15 +94,15 @@ fn failing_schedule_is_not_masked_by_a_healthy_one() {
     let mut backups =
         vec![backup("far", 2, true), backup("far", 3, false), backup("near", 4, true)];
     let now = "2026-12-04T12:00:00Z".parse().unwrap();
-    let facts = summarize_backups(backups.clone(), &schedules, now);
-    assert_eq!(facts.last_failed.as_deref(), Some("far-3"));
-    assert_eq!(facts.last_complete.unwrap().0, "near-4");
+    let summary = summarize_backups(backups.clone(), &schedules, now);
+    assert_eq!(summary.last_failed.as_deref(), Some("far-3"));
+    assert_eq!(summary.last_complete.unwrap().0, "near-4");
     let due: Timestamp = "2026-12-03T03:00:00Z".parse().unwrap();
-    assert_eq!(facts.next_due, Some(due));
+    assert_eq!(summary.next_due, Some(due));
     backups.push(backup("far", 4, true));
-    let facts = summarize_backups(backups, &schedules, now);
-    assert_eq!(facts.last_failed, None);
-    assert!(facts.next_due.unwrap() > now);
+    let summary = summarize_backups(backups, &schedules, now);
+    assert_eq!(summary.last_failed, None);
+    assert!(summary.next_due.unwrap() > now);
 }
 
 #[test]
@@ -130,7 +130,7 @@ fn image_tag_is_distinguished_from_ports_and_digests() {
     }
 }
 
-/// On a host without IPv6, it falls back to the requested address.
+/// On a host without IPv6, `listen` falls back to the requested address.
 #[tokio::test]
 async fn wildcard_address_listens_on_ipv4_and_ipv6() {
     let listener = listen("0.0.0.0:0".parse().unwrap()).await.unwrap();
@@ -139,8 +139,8 @@ async fn wildcard_address_listens_on_ipv4_and_ipv6() {
     if std::net::TcpListener::bind("[::1]:0").is_ok() {
         tokio::net::TcpStream::connect(("::1", port)).await.unwrap();
     }
-    let one = listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
-    assert!(one.local_addr().unwrap().is_ipv4());
+    let loopback = listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
+    assert!(loopback.local_addr().unwrap().is_ipv4());
 }
 
 #[test]
@@ -156,7 +156,7 @@ fn field_missing_from_an_older_crd_is_found_at_any_depth() {
     assert_eq!(missing.as_deref(), Some("a.c"));
 }
 
-/// The namespace's Role is gone too. The operator must still manage the other namespaces.
+/// The Role was deleted with its namespace, so requests get 403. The operator must still manage the other namespaces.
 #[tokio::test]
 async fn a_deleted_namespace_does_not_keep_the_operator_from_starting() {
     let listener = listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
@@ -177,17 +177,17 @@ async fn a_deleted_namespace_does_not_keep_the_operator_from_starting() {
     let mut config = kube::Config::new(url.parse().unwrap());
     config.root_cert = Some(Vec::new());
     let client = client_with_timeout(&config, std::time::Duration::from_secs(20)).unwrap();
-    let checked = async |namespaces: &[&str]| {
+    let check = async |namespaces: &[&str]| {
         let namespaces: Vec<_> = namespaces.iter().map(ToString::to_string).collect();
         check_crds(&namespaces, &client).await
     };
-    checked(&["gone", "team"]).await.unwrap();
-    let error = checked(&["gone", "without-definitions"]).await.unwrap_err();
+    check(&["gone", "team"]).await.unwrap();
+    let error = check(&["gone", "without-crds"]).await.unwrap_err();
     assert!(error.to_string().contains("not installed"), "{error}");
 }
 
 #[tokio::test]
-async fn failed_discovery_does_not_mean_that_an_api_is_gone() {
+async fn discovery_error_keeps_the_previous_capability() {
     let listener = listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let fails = axum::routing::get(async || axum::http::StatusCode::INTERNAL_SERVER_ERROR);
@@ -258,27 +258,27 @@ fn dashboard_and_alerts_use_only_exported_metrics() {
     telemetry.record_reconcile(std::time::Duration::ZERO, true);
     telemetry.record_action("Wait", true);
     let metrics = telemetry.text();
-    let words = |text: &str| -> std::collections::BTreeSet<String> {
+    let names = |text: &str| -> std::collections::BTreeSet<String> {
         let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
         words.filter(|word| word.starts_with("metastore_operator_")).map(str::to_owned).collect()
     };
     let directory = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/monitoring");
     for file in ["dashboard.json", "operator-rules.yaml"] {
-        let used = words(&std::fs::read_to_string(directory.join(file)).unwrap());
-        assert!(!used.is_empty() && used.is_subset(&words(&metrics)), "{file}: {used:?}");
+        let used = names(&std::fs::read_to_string(directory.join(file)).unwrap());
+        assert!(!used.is_empty() && used.is_subset(&names(&metrics)), "{file}: {used:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn stale_result_is_not_returned_for_a_new_request() {
     let calls = metastore_operator::testing::LongCalls::default();
-    let ask = |seconds: u64| {
+    let poll = |seconds: u64| {
         calls.poll("defragment".to_owned(), async move {
             tokio::time::sleep(std::time::Duration::from_secs(seconds)).await;
             Ok((Default::default(), format!("{seconds} s")))
         })
     };
-    assert!(ask(5).await.is_none());
+    assert!(poll(5).await.is_none());
     tokio::time::sleep(std::time::Duration::from_secs(3600)).await;
-    assert_eq!(ask(0).await.unwrap().unwrap().1, "0 s");
+    assert_eq!(poll(0).await.unwrap().unwrap().1, "0 s");
 }

@@ -49,7 +49,7 @@ pub mod command {
         MemberUpdate(super::MemberUpdate),
         #[prost(message, tag = "22")]
         ClusterVersionSet(super::ClusterVersionSet),
-        /// The initial members of a static bootstrap. Ignored if the member directory is not empty.
+        /// The initial members of a static bootstrap. Ignored if the member list is not empty.
         #[prost(message, tag = "23")]
         Bootstrap(super::Bootstrap),
         #[prost(message, tag = "24")]
@@ -368,7 +368,7 @@ pub struct DowngradeInfoSet {
     #[prost(string, tag = "2")]
     pub target_version: ::prost::alloc::string::String,
 }
-/// An entry in the replicated member directory.
+/// An entry in the replicated member list.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MemberRecord {
     #[prost(uint64, tag = "1")]
@@ -383,7 +383,7 @@ pub struct MemberRecord {
     #[prost(bool, tag = "5")]
     pub is_learner: bool,
 }
-/// The member directory update that shares a log entry with a Raft configuration change.
+/// The member list update that shares a log entry with a Raft configuration change.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MembershipCommand {
     #[prost(uint64, tag = "1")]

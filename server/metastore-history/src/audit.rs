@@ -11,7 +11,7 @@ use crate::kubernetes::Name;
 use crate::text::SECOND_MS;
 
 /// Maximum time between a change and the request in the audit log that is matched with it.
-pub const AUDIT_DISTANCE_MS: i64 = 5 * SECOND_MS;
+pub const AUDIT_TOLERANCE_MS: i64 = 5 * SECOND_MS;
 
 /// Write requests by resource, namespace and name: whether each is a deletion, its time, and its user.
 type Requests = HashMap<[String; 3], Vec<(bool, i64, String)>>;
@@ -40,7 +40,7 @@ impl Audit {
             .filter(|(is_deletion, ..)| *is_deletion == deletes)
             .min_by_key(|(_, at_ms, _)| (at_ms - time_ms).abs());
         nearest
-            .filter(|(_, at_ms, _)| (at_ms - time_ms).abs() <= AUDIT_DISTANCE_MS)
+            .filter(|(_, at_ms, _)| (at_ms - time_ms).abs() <= AUDIT_TOLERANCE_MS)
             .map(|(.., user)| user.as_str())
     }
 }

@@ -42,7 +42,7 @@ const VALUES_PAGE: i64 = 1000;
 /// More keys than this are read by scanning their range.
 const POINT_READS_MAX: usize = 2000;
 /// Attempts to update the bitmap of node ports.
-const RESERVATIONS_MAX: usize = 10;
+const RESERVATION_ATTEMPTS_MAX: usize = 10;
 /// Maximum number of concurrent small calls.
 pub const MAX_CONCURRENT_CALLS: usize = 16;
 
@@ -93,7 +93,7 @@ fn range_end(range: &KeyRange) -> Bytes {
     }
 }
 
-/// Returns the condition that a key has this mod revision. 0 means that the key is missing.
+/// Returns a compare on a key's mod revision. 0 means that the key is missing.
 pub fn is_unchanged(key: Bytes, mod_revision: i64) -> Compare {
     Compare {
         result: CompareResult::Equal.into(),
@@ -125,7 +125,7 @@ impl Cluster {
         request: &impl Message,
     ) -> anyhow::Result<A> {
         let response =
-            self.0.while_receiving(IDLE_TIMEOUT, self.0.invoke(rpc.path(), request)).await;
+            self.0.with_idle_timeout(IDLE_TIMEOUT, self.0.invoke(rpc.path(), request)).await;
         Ok(response.context("the cluster is not responding")?.map_err(RpcError)?)
     }
 
@@ -145,7 +145,7 @@ impl Cluster {
     }
 
     /// Returns the header, if the cluster can read at this revision. `None` if it is compacted, or in the future.
-    pub async fn has_revision(
+    pub async fn try_header_at(
         &self,
         range: &KeyRange,
         revision: i64,
@@ -263,7 +263,7 @@ impl Cluster {
         registry: &Registry,
         ports: &[u64],
     ) -> anyhow::Result<()> {
-        for _ in 0..RESERVATIONS_MAX {
+        for _ in 0..RESERVATION_ATTEMPTS_MAX {
             let Some(bitmap) = self.get(registry.key(RANGES, "servicenodeports"), 0).await? else {
                 return Ok(());
             };
@@ -286,7 +286,7 @@ impl Cluster {
     }
 
     /// Returns a version string that changes with users and roles, and when authentication is enabled or disabled.
-    pub async fn users_version(&self) -> anyhow::Result<String> {
+    pub async fn auth_version(&self) -> anyhow::Result<String> {
         let status: AuthStatusResponse =
             self.call(&rpc::AUTH_STATUS, &AuthStatusRequest {}).await?;
         Ok(format!("auth-{}-{}", status.auth_revision, if status.enabled { "on" } else { "off" }))
@@ -295,11 +295,11 @@ impl Cluster {
     /// Returns the position of a revision. `None` if it is compacted, or in the future.
     pub async fn position(&self, revision: i64) -> anyhow::Result<Option<Position>> {
         let all = KeyRange::all();
-        let Some(header) = self.has_revision(&all, revision).await? else { return Ok(None) };
+        let Some(header) = self.try_header_at(&all, revision).await? else { return Ok(None) };
         // A new store has no events at its first revision, and neither has a restored one whose revision was raised.
         let mut events = Vec::new();
         if revision > 1 {
-            let may_be_empty = self.has_revision(&all, revision - 1).await?.is_none();
+            let may_be_empty = self.try_header_at(&all, revision - 1).await?.is_none();
             let mut watch = self.watch_with(&all, revision, false).await?;
             let limit = if may_be_empty { EMPTY_REVISION_TIMEOUT } else { IDLE_TIMEOUT };
             match timeout(limit, watch.next()).await {
@@ -319,7 +319,7 @@ impl Cluster {
     }
 
     /// Whether any revision of this file differs from the cluster's. Compacted revisions are skipped.
-    pub async fn contradicts(&self, archived: &History) -> anyhow::Result<bool> {
+    pub async fn diverges_from(&self, archived: &History) -> anyhow::Result<bool> {
         let (all, last) = (KeyRange::all(), archived.last_revision());
         let mut next = archived.base.revision + 1;
         // One revision earlier, because a compaction can remove some events of its own revision.
@@ -329,8 +329,8 @@ impl Cluster {
                 Ok(events) => {
                     let end = events.last().map_or(last, Event::revision).min(last);
                     let is_compared = |event: &&Event| (next..=end).contains(&event.revision());
-                    let ours = archived.events().filter(is_compared).map(|event| &event.pair);
-                    if !ours.eq(events.iter().filter(is_compared).map(|event| &event.pair)) {
+                    let expected = archived.events().filter(is_compared).map(|event| &event.pair);
+                    if !expected.eq(events.iter().filter(is_compared).map(|event| &event.pair)) {
                         return Ok(true);
                     }
                     next = end + 1;
@@ -481,10 +481,10 @@ impl Watch {
                 self.fragments.push(event);
             }
             // The next fragment may continue the last revision.
-            let open = self.fragments.last().filter(|_| response.fragment).map(Event::revision);
-            let whole = self.fragments.partition_point(|event| Some(event.revision()) != open);
-            if whole > 0 {
-                let rest = self.fragments.split_off(whole);
+            let partial = self.fragments.last().filter(|_| response.fragment).map(Event::revision);
+            let ready = self.fragments.partition_point(|event| Some(event.revision()) != partial);
+            if ready > 0 {
+                let rest = self.fragments.split_off(ready);
                 return Ok(std::mem::replace(&mut self.fragments, rest));
             }
         }

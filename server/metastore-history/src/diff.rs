@@ -31,7 +31,7 @@ pub fn show(registry: &Registry, pairs: &[&KeyValue], show_secrets: bool) -> any
     let mut unreadable = Vec::new();
     for pair in pairs {
         registry.check_covers(pair)?;
-        let Some(value) = readable(registry, pair, show_secrets) else {
+        let Some(value) = render(registry, pair, show_secrets) else {
             unreadable.push(printable(&pair.key));
             continue;
         };
@@ -49,7 +49,7 @@ pub fn show(registry: &Registry, pairs: &[&KeyValue], show_secrets: bool) -> any
     Ok(())
 }
 
-fn readable(registry: &Registry, pair: &KeyValue, show_secrets: bool) -> Option<Vec<u8>> {
+fn render(registry: &Registry, pair: &KeyValue, show_secrets: bool) -> Option<Vec<u8>> {
     let is_masked = is_secret(registry, pair) && !show_secrets;
     let Some(mut json) = object(registry, pair) else {
         return (registry.object(pair).is_none() && !is_masked).then(|| pair.value.to_vec());
@@ -96,7 +96,7 @@ pub fn lines(
     present: Option<&KeyValue>,
     written: Option<&KeyValue>,
 ) -> Vec<String> {
-    let Some(named) = written.or(present) else { return Vec::new() };
+    let Some(subject) = written.or(present) else { return Vec::new() };
     let leaves = |pair: Option<&KeyValue>| {
         let mut leaves = BTreeMap::new();
         let Some(pair) = pair else { return leaves };
@@ -108,7 +108,9 @@ pub fn lines(
             None => drop(leaves.insert("value".into(), printable(&pair.value))),
         }
         // Controllers rewrite the status, and the annotation repeats the other fields.
-        leaves.retain(|path, _| !path.starts_with(".status") && !path.ends_with(LAST_APPLIED));
+        leaves.retain(|path, _| {
+            path.split(['.', '[']).nth(1) != Some("status") && !path.ends_with(LAST_APPLIED)
+        });
         leaves
     };
     let (old, new) = (leaves(present), leaves(written));
@@ -119,7 +121,7 @@ pub fn lines(
         }
         let is_public = [".apiVersion", ".kind", ".type", ".immutable"].contains(&&path[..])
             || path.starts_with(".metadata.") && !path.starts_with(".metadata.annotations");
-        let is_masked = is_secret(registry, named) && !is_public || path.starts_with("encrypted");
+        let is_masked = is_secret(registry, subject) && !is_public || path.starts_with("encrypted");
         let [before, after] =
             [&old, &new].map(|leaves| leaves.get(path).map_or("", String::as_str));
         // A long value is shown from shortly before its first difference.

@@ -11,7 +11,7 @@ use crate::kubernetes::{DEFINITIONS, NAMESPACES, Name, Object, RANGES, Registry}
 use crate::selection::detached;
 use crate::text::{HOUR_MS, MINUTE_MS, SECOND_MS, count, printable};
 
-/// The longest allowed pause between two changes of one incident, depending on how they are related.
+/// The maximum gap between two changes of one incident, depending on how they are related.
 const CASCADE_MS: i64 = 24 * HOUR_MS;
 const SERIES_MS: i64 = 30 * SECOND_MS;
 const BURST_MS: i64 = 5 * SECOND_MS;
@@ -112,7 +112,7 @@ impl Incident {
         let mut parts = Vec::new();
         if !kinds.is_empty() {
             let objects = count(kinds.values().map(|(_, number, _)| number).sum(), "object");
-            let place = match (namespaces.first(), namespaces.len()) {
+            let scope_text = match (namespaces.first(), namespaces.len()) {
                 (None, _) => String::new(),
                 (Some(only), 1) => format!(" in {only}"),
                 (_, number) => format!(" in {number} namespaces"),
@@ -126,7 +126,7 @@ impl Incident {
             if kinds.len() > SHOWN_KINDS {
                 kinds.splice(SHOWN_KINDS.., ["…".to_owned()]);
             }
-            parts.push(format!("{objects}{place}: {}", kinds.join(", ")));
+            parts.push(format!("{objects}{scope_text}: {}", kinds.join(", ")));
         }
         if let (Some(first), Some(last)) = (keys.first(), keys.last()) {
             let common = first.iter().zip(last.iter()).take_while(|(a, b)| a == b).count();
@@ -180,22 +180,22 @@ enum Link {
     Tree(Vec<u8>, bool),
 }
 
-/// The last change with a link.
-struct Trace {
+/// The last change with a link. Later changes with that link join its incident.
+struct Anchor {
     incident: usize,
     when: When,
     key: Bytes,
 }
 
-fn is_near(earlier: When, later: When, pause_ms: i64) -> bool {
+fn is_within(earlier: When, later: When, gap_ms: i64) -> bool {
     let by_time = earlier.time_ms.zip(later.time_ms).map(|(a, b)| b - a);
     let by_revisions = (later.revision - earlier.revision) / REVISIONS_PER_SECOND * SECOND_MS;
-    by_time.unwrap_or(by_revisions) <= pause_ms
+    by_time.unwrap_or(by_revisions) <= gap_ms
 }
 
 /// Whether two changes are close enough for one incident.
 pub fn are_adjacent(earlier: When, later: When) -> bool {
-    is_near(earlier, later, SERIES_MS)
+    is_within(earlier, later, SERIES_MS)
 }
 
 /// Finds the incidents in a stream of revisions.
@@ -204,7 +204,7 @@ pub struct Detector {
     /// `Err`: merged into the incident with this index.
     incidents: Vec<Result<Incident, usize>>,
     /// The last change with each link. Edits (`true`) and deletions are tracked separately.
-    traces: HashMap<(bool, Link), Trace>,
+    anchors: HashMap<(bool, Link), Anchor>,
     /// The incident that has last deleted each key.
     deleted: HashMap<Bytes, usize>,
     /// The last edit of each key, and the number of edits in quick succession.
@@ -214,27 +214,27 @@ pub struct Detector {
     releases: HashMap<Bytes, (When, KeyValue)>,
 }
 
-/// A change that is being added.
+/// A change that is not assigned to an incident yet.
 struct Candidate {
     key: Bytes,
     change: Change,
     by: Option<String>,
-    /// The links to look up, each with the longest allowed pause.
+    /// The links to look up, each with its maximum gap.
     lookup_links: Vec<(Link, i64)>,
     published_links: Vec<Link>,
 }
 
 impl Candidate {
-    fn link(&mut self, link: Link, pause_ms: i64) {
+    fn link(&mut self, link: Link, gap_ms: i64) {
         self.published_links.extend((!self.change.is_routine).then(|| link.clone()));
-        self.lookup_links.push((link, pause_ms));
+        self.lookup_links.push((link, gap_ms));
     }
 }
 
 impl Detector {
     pub fn new(registry: Registry) -> Self {
-        let (incidents, traces, deleted, edits, routinely_edited, releases) = Default::default();
-        Self { registry, incidents, traces, deleted, edits, routinely_edited, releases }
+        let (incidents, anchors, deleted, edits, routinely_edited, releases) = Default::default();
+        Self { registry, incidents, anchors, deleted, edits, routinely_edited, releases }
     }
 
     /// Returns the incidents, oldest first. Each is paired with whether it is large enough to be listed.
@@ -261,7 +261,7 @@ impl Detector {
             let mut containers = self.registry.containers(&event.pair.key);
             event.is_deletion
                 && containers.any(|key| {
-                    self.open_trace(false, &Link::Container(key), when, CASCADE_MS).is_some()
+                    self.anchor(false, &Link::Container(key), when, CASCADE_MS).is_some()
                 })
         };
         let is_batch = events.len() > 1 && !events.iter().all(is_cascade);
@@ -281,8 +281,8 @@ impl Detector {
                 }
             }
         }
-        self.traces.remove(&(false, Link::Revision(when.revision)));
-        self.traces.remove(&(true, Link::Revision(when.revision)));
+        self.anchors.remove(&(false, Link::Revision(when.revision)));
+        self.anchors.remove(&(true, Link::Revision(when.revision)));
     }
 
     fn add_event(&mut self, event: &Event, mut when: When, is_routine: bool, is_batch: bool) {
@@ -328,7 +328,7 @@ impl Detector {
             return;
         }
         let version = event.previous.as_ref().map_or(0, |pair| pair.version);
-        let pause_ms = if is_edit { BURST_MS } else { SERIES_MS };
+        let gap_ms = if is_edit { BURST_MS } else { SERIES_MS };
         if is_batch {
             candidate.link(Link::Revision(when.revision), 0);
         }
@@ -337,14 +337,14 @@ impl Detector {
             Some(_) if is_batch => candidate.by = Some("a direct write to the store".into()),
             Some(name)
                 if !is_edit && self.classify_deletion(&mut candidate, name, object, version) => {}
-            Some(name) => link_object(&mut candidate, name, object, pause_ms),
+            Some(name) => link_object(&mut candidate, name, object, gap_ms),
             None => {
                 let key = &event.pair.key;
                 let slash = key.iter().skip(1).position(|byte| *byte == b'/');
                 let tree = key[..slash.map_or(0, |slash| slash + 1)].to_vec();
                 candidate.link(Link::Tree(tree, is_batch), BURST_MS / 5);
                 if !is_batch {
-                    candidate.link(Link::Directory(parent(key).to_vec()), pause_ms);
+                    candidate.link(Link::Directory(parent(key).to_vec()), gap_ms);
                 }
             }
         }
@@ -356,7 +356,7 @@ impl Detector {
                 .published_links
                 .extend(name.is_container().then(|| Link::Container(candidate.key.clone())));
         }
-        self.place(candidate, is_edit);
+        self.assign(candidate, is_edit);
     }
 
     /// Returns whether an update is an edit by a user, as opposed to a controller's bookkeeping.
@@ -379,7 +379,7 @@ impl Detector {
                 let is_uninstalling = if object.is_readable() {
                     object.json()["metadata"]["labels"]["status"] == "uninstalling"
                 } else {
-                    event.pair.version >= 3 || hash(&previous.value) == self.restored(key)
+                    event.pair.version >= 3 || hash(&previous.value) == self.deleted_hash(key)
                 };
                 if is_uninstalling {
                     self.releases.insert(key.clone(), (when, detached(previous)));
@@ -403,7 +403,7 @@ impl Detector {
             return false;
         }
         let (last, edits) = self.edits.entry(key.clone()).or_insert((when, 0));
-        *edits = if is_near(*last, when, ROUTINE_MS) { *edits + 1 } else { 1 };
+        *edits = if is_within(*last, when, ROUTINE_MS) { *edits + 1 } else { 1 };
         *last = when;
         // A person at a terminal may well edit an object several times.
         let is_interactive =
@@ -417,7 +417,7 @@ impl Detector {
     }
 
     /// Returns the hash of the value with which a key was last deleted.
-    fn restored(&self, key: &Bytes) -> u64 {
+    fn deleted_hash(&self, key: &Bytes) -> u64 {
         let incident = self
             .deleted
             .get(key)
@@ -425,7 +425,7 @@ impl Detector {
         incident.and_then(|incident| incident.changes.get(key)).map_or(0, |change| change.deleted)
     }
 
-    /// Looks for the cause of an object's deletion. Returns whether the time of the deletion must be ignored: it is part of a
+    /// Finds the cause of an object's deletion. Returns whether the time of the deletion must be ignored: it is part of a
     /// cascade, or of a controller's normal work.
     fn classify_deletion(
         &mut self,
@@ -439,7 +439,7 @@ impl Detector {
             // Helm also deletes old records in each upgrade.
             let release = self.releases.remove(&candidate.key);
             let release =
-                release.filter(|(uninstalled, _)| is_near(*uninstalled, when, 2 * ROUTINE_MS));
+                release.filter(|(uninstalled, _)| is_within(*uninstalled, when, 2 * ROUTINE_MS));
             let is_deployed = match object.filter(|object| object.is_readable()) {
                 Some(object) => object.json()["metadata"]["labels"]["status"] == "deployed",
                 None => version <= 2,
@@ -459,8 +459,8 @@ impl Detector {
             .map(Link::Uid)
             .chain(self.registry.containers(&candidate.key).map(Link::Container));
         for link in causes {
-            if let Some(trace) = self.open_trace(false, &link, when, CASCADE_MS) {
-                candidate.change.cause.get_or_insert_with(|| trace.key.clone());
+            if let Some(earlier) = self.anchor(false, &link, when, CASCADE_MS) {
+                candidate.change.cause.get_or_insert_with(|| earlier.key.clone());
                 candidate.lookup_links.push((link, CASCADE_MS));
                 break;
             }
@@ -469,9 +469,9 @@ impl Detector {
             // The owners of an encrypted object are unknown, so any recent deletion in its namespace may be the cause.
             if !object.is_some_and(Object::is_readable)
                 && candidate.change.cause.is_none()
-                && let Some(trace) = self.open_trace(false, &nearby, when, SERIES_MS)
+                && let Some(earlier) = self.anchor(false, &nearby, when, SERIES_MS)
             {
-                candidate.change.cause = Some(trace.key.clone());
+                candidate.change.cause = Some(earlier.key.clone());
                 candidate.link(nearby, SERIES_MS);
                 return false;
             }
@@ -484,14 +484,14 @@ impl Detector {
         candidate.change.is_routine |= !owners.is_empty() && !name.is_claim()
             || owners.iter().any(|owner| owner.kind == "Pod")
             || ["certificatesigningrequests", "volumeattachments"].contains(&name.resource)
-            || object.is_some_and(Object::is_automatic)
+            || object.is_some_and(Object::is_automanaged)
             || name.resource == "jobs" && object.is_some_and(expires);
         !owners.is_empty() && name.is_generated() || name.resource == "leases"
     }
 
     /// Records that a deleted key exists again. If it has its old value, the deletion was undone.
     fn record_creation(&mut self, pair: &KeyValue) {
-        self.traces.remove(&(false, Link::Container(pair.key.clone())));
+        self.anchors.remove(&(false, Link::Container(pair.key.clone())));
         let Some(index) = self.deleted.get(&pair.key).map(|index| self.resolve(*index)) else {
             return;
         };
@@ -510,20 +510,21 @@ impl Detector {
         index
     }
 
-    fn open_trace(&self, is_edit: bool, link: &Link, when: When, pause_ms: i64) -> Option<&Trace> {
-        let trace = self.traces.get(&(is_edit, link.clone()))?;
-        let incident = self.incidents[self.resolve(trace.incident)].as_ref().ok()?;
-        (!incident.is_closed && is_near(trace.when, when, pause_ms)).then_some(trace)
+    fn anchor(&self, is_edit: bool, link: &Link, when: When, gap_ms: i64) -> Option<&Anchor> {
+        let earlier = self.anchors.get(&(is_edit, link.clone()))?;
+        let incident = self.incidents[self.resolve(earlier.incident)].as_ref().ok()?;
+        (!incident.is_closed && is_within(earlier.when, when, gap_ms)).then_some(earlier)
     }
 
     /// Adds a change to the incidents that it is linked with, and merges them. Without one, it starts a new incident.
-    fn place(&mut self, candidate: Candidate, is_edit: bool) {
+    fn assign(&mut self, candidate: Candidate, is_edit: bool) {
         let Candidate { key, change, by, lookup_links, published_links } = candidate;
         let when = change.when;
-        let traces = lookup_links
+        let anchors = lookup_links
             .iter()
-            .filter_map(|(link, pause_ms)| self.open_trace(is_edit, link, when, *pause_ms));
-        let mut linked: BTreeSet<_> = traces.map(|trace| self.resolve(trace.incident)).collect();
+            .filter_map(|(link, gap_ms)| self.anchor(is_edit, link, when, *gap_ms));
+        let mut linked: BTreeSet<_> =
+            anchors.map(|earlier| self.resolve(earlier.incident)).collect();
         // Controllers recreate objects while a deletion is in progress. Any other repeat is a new incident.
         linked.retain(|index| {
             let Ok(incident) = &mut self.incidents[*index] else { return false };
@@ -565,7 +566,8 @@ impl Detector {
         }
         incident.changes.entry(key.clone()).or_insert(change).is_recreated = false;
         for link in published_links {
-            self.traces.insert((is_edit, link), Trace { incident: index, when, key: key.clone() });
+            self.anchors
+                .insert((is_edit, link), Anchor { incident: index, when, key: key.clone() });
         }
         if !is_edit {
             self.deleted.insert(key, index);
@@ -574,9 +576,9 @@ impl Detector {
 }
 
 /// Links a client's change of an object with others of the same namespace or application.
-fn link_object(candidate: &mut Candidate, name: Name, object: Option<&Object>, pause_ms: i64) {
+fn link_object(candidate: &mut Candidate, name: Name, object: Option<&Object>, gap_ms: i64) {
     if let Some(namespace) = scope(name) {
-        candidate.link(Link::Namespace(namespace.to_owned()), pause_ms);
+        candidate.link(Link::Namespace(namespace.to_owned()), gap_ms);
     }
     if candidate.change.is_routine {
         return;
@@ -604,7 +606,7 @@ fn link_object(candidate: &mut Candidate, name: Name, object: Option<&Object>, p
     for marker in APPLICATION {
         if let Some(value) = labels[marker].as_str().or(annotations[marker].as_str()) {
             let application = value.split(':').next().unwrap_or(value);
-            candidate.link(Link::Application(application.to_owned()), pause_ms);
+            candidate.link(Link::Application(application.to_owned()), gap_ms);
         }
     }
     // Only timing links a plain manifest to its CRDs and ClusterRoles.

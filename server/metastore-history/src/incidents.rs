@@ -27,7 +27,6 @@ pub struct Flags {
     audit_log: Option<PathBuf>,
 }
 
-/// One incident.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Line {

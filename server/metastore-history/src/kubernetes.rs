@@ -21,7 +21,7 @@ const KMS_V1: &str = "k8s:enc:kms:v1:";
 const KMS_V2: &str = "k8s:enc:kms:v2:";
 const COMPRESSED: &[u8] = b"\0k8s";
 const CBOR: &[u8] = b"\xd9\xd9\xf7";
-/// The API server inflates no larger value.
+/// The API server's limit on the size of a decompressed value.
 const INFLATED_BYTES_MAX: u64 = (1536 - 64) << 10;
 
 pub const NAMESPACES: &str = "namespaces";
@@ -348,7 +348,7 @@ impl Object<'_> {
     }
 
     /// Whether this is an APIService that the API server creates and deletes with its groups.
-    pub fn is_automatic(&self) -> bool {
+    pub fn is_automanaged(&self) -> bool {
         self.name.resource == "apiregistration.k8s.io/apiservices"
             && self.json()["metadata"]["labels"]["kube-aggregator.kubernetes.io/automanaged"]
                 == "true"

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use serde::Serialize;
 
-use crate::audit::{AUDIT_DISTANCE_MS, Audit};
+use crate::audit::{AUDIT_TOLERANCE_MS, Audit};
 use crate::clock::{Clock, When};
 use crate::cluster::Cluster;
 use crate::format::{Event, History};
@@ -30,7 +30,6 @@ pub struct Flags {
     audit_log: Option<PathBuf>,
 }
 
-/// One line.
 #[derive(Serialize)]
 struct Line {
     revision: i64,
@@ -49,7 +48,7 @@ struct Printer<'a> {
     lines: usize,
     clock: Clock,
     since_ms: i64,
-    /// The UIDs of the objects that were deleted or marked. The API server never writes them again without the mark.
+    /// The UIDs of the objects that were deleted or are terminating. The API server never clears a `deletionTimestamp`.
     deleted: HashSet<String>,
 }
 
@@ -118,7 +117,7 @@ impl Printer<'_> {
             let earlier = timeline
                 .snapshots
                 .iter()
-                .rfind(|snapshot| snapshot.time_ms < since_ms - AUDIT_DISTANCE_MS);
+                .rfind(|snapshot| snapshot.time_ms < since_ms - AUDIT_TOLERANCE_MS);
             let mut after = timeline
                 .oldest_revision()
                 .max(first_revision - 1)

@@ -155,7 +155,7 @@ struct Keys {
     /// incident/ID, namespace/NAME, crd/PLURAL.GROUP (the definition with its objects), objects as in kubectl (deployment/front,
     /// configmaps), key=KEY, prefix=PREFIX, or revert=FILE (an earlier undo)
     what: OsString,
-    /// Only the Kubernetes objects in this namespace [default: `default` for RESOURCE/NAME, otherwise all]
+    /// Only the Kubernetes objects in this namespace [default: `default` for RESOURCE and RESOURCE/NAME, otherwise all]
     #[arg(long, short)]
     namespace: Option<String>,
     /// The --etcd-prefix of kube-apiserver

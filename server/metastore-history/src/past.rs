@@ -36,7 +36,6 @@ pub struct PastState {
     pub time_ms: Option<i64>,
     /// The change that is being undone, if the user gave no --at: "incident/8 deleted 2 keys".
     pub cause: Option<String>,
-    /// Things that the user should check.
     pub warnings: Vec<String>,
     pub state: State,
     /// The Leases of the API servers at the restore point.
@@ -351,7 +350,11 @@ impl Search<'_> {
                 }
                 None if start == 1 => {
                     let hint = edits.last().map(|(edit, _)| {
-                        format!("{}; `undo incident/{}` reverts that", self.line(edit), edit.id())
+                        format!(
+                            "{}; `undo incident/{}` reverts that",
+                            self.summary(edit),
+                            edit.id()
+                        )
                     });
                     return Err(self.not_found(&coverage, hint));
                 }
@@ -369,14 +372,14 @@ impl Search<'_> {
         let is_unambiguous = selection.root().is_some_and(|root| last.changes.contains_key(root))
             && alternatives.iter().all(|other| hits(other).len() < hits(&last).len());
         if !alternatives.is_empty() && !is_unambiguous {
-            let line = |incident: &Incident| {
-                format!("\n  {} (before it: --at={})", self.line(incident), incident.id() - 1)
+            let summary = |incident: &Incident| {
+                format!("\n  {} (before it: --at={})", self.summary(incident), incident.id() - 1)
             };
             let lines: String = [&last]
                 .into_iter()
                 .chain(alternatives)
                 .take(MAX_CANDIDATES_SHOWN)
-                .map(line)
+                .map(summary)
                 .collect();
             eprintln!("The last incidents in {}:{lines}", selection.text);
             bail!(
@@ -386,13 +389,13 @@ impl Search<'_> {
         }
         let mut past = self.before(&last, coverage).await?;
         past.warnings.extend(alternatives.iter().map(|other| {
-            format!("this undo does not include an earlier incident: {}", self.line(other))
+            format!("this undo does not include an earlier incident: {}", self.summary(other))
         }));
         Ok(past)
     }
 
     /// Describes an incident's changes of the selection.
-    fn line(&self, incident: &Incident) -> String {
+    fn summary(&self, incident: &Incident) -> String {
         let Self { selection, .. } = *self;
         let is_hit = incident.notable().any(|(key, _)| selection.contains(key));
         let what = incident.describe(&selection.registry, |key| !is_hit || selection.contains(key));
@@ -414,7 +417,7 @@ impl Search<'_> {
         if self.reverts_edits && !matches!(selection.subject, Subject::Incident(_)) {
             (chosen.has_subject, chosen.containers) = (true, selection.containers.clone());
         }
-        // A deletion that is still in progress will take more objects.
+        // A deletion that is still in progress will delete more objects.
         let is_container = |key: &&Bytes| {
             !is_range
                 && !incident.is_edit
@@ -422,7 +425,7 @@ impl Search<'_> {
         };
         chosen.containers.extend(chosen.keys.iter().filter(is_container).cloned());
 
-        let cause = self.line(incident);
+        let cause = self.summary(incident);
         let mut past = self
             .at(chosen, RestorePoint::Revision(incident.id() - 1))
             .await

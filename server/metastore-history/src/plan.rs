@@ -179,9 +179,9 @@ impl Write {
         present: Option<&KeyValue>,
         pair: Option<&KeyValue>,
     ) -> Self {
-        let named = pair.or(present).cloned().unwrap_or_default();
+        let subject = pair.or(present).cloned().unwrap_or_default();
         let object = pair.and_then(|pair| past.selection.registry.object(pair));
-        let mut item = item(past, &named);
+        let mut item = item(past, &subject);
         item.is_protected |= present.is_some_and(|present| self::item(past, present).is_protected);
         Self {
             item,
@@ -189,8 +189,8 @@ impl Write {
             present: present.cloned(),
             pair: pair.cloned(),
             wave: 0,
-            family: named.key.clone(),
-            key: named.key,
+            family: subject.key.clone(),
+            key: subject.key,
             is_in_previous_unit: false,
             guards: Vec::new(),
             prerequisites: Vec::new(),
@@ -229,14 +229,13 @@ pub struct Plan {
 /// The writes that are still in a plan.
 type Writes = BTreeMap<Bytes, Write>;
 
-/// Makes a plan.
 struct Planner<'a> {
     cluster: &'a Cluster,
     registry: &'a Registry,
     options: &'a Options,
     past: &'a PastState,
     present: &'a State,
-    /// The following fields cache reads of the cluster.
+    /// Keys outside the selection. This and the following fields cache reads of the cluster.
     outside: HashMap<Bytes, Option<KeyValue>>,
     resources: HashMap<String, State>,
     /// All Kubernetes keys by object name.
@@ -273,14 +272,14 @@ pub async fn plan(
     let (mut plan, mut writes) = (Plan::default(), Writes::new());
     let deletes = options.exact || past.is_revert();
     let newer = present.values().filter(|pair| deletes && !past.state.contains_key(&pair.key));
-    for named in past.state.values().chain(newer) {
-        let (then, now) = (past.state.get(&named.key), present.get(&named.key));
+    for pair in past.state.values().chain(newer) {
+        let (then, now) = (past.state.get(&pair.key), present.get(&pair.key));
         match planner.action(then, now).await? {
             None => {}
             Some(Ok(action)) => {
-                drop(writes.insert(named.key.clone(), Write::new(past, action, now, then)))
+                drop(writes.insert(pair.key.clone(), Write::new(past, action, now, then)))
             }
-            Some(Err(reason)) => plan.skipped.entry(reason).or_default().push(item(past, named)),
+            Some(Err(reason)) => plan.skipped.entry(reason).or_default().push(item(past, pair)),
         }
     }
     // Leaving out one object can make others unsafe: its dependents, its volume, the objects in its namespace.
@@ -302,12 +301,12 @@ pub async fn plan(
     planner.empty_deleted_namespaces(&mut writes).await?;
     plan.warnings = planner.warnings(&writes).await?;
     plan.writes = planner.in_order(writes).await?;
-    for named in options.with.iter().chain(&options.without).chain(&options.only) {
+    for word in options.with.iter().chain(&options.without).chain(&options.only) {
         let mut objects =
             past.state.values().chain(present.values()).filter_map(|pair| registry.object(pair));
-        if !objects.any(|object| object.matches_resource(named)) {
+        if !objects.any(|object| object.matches_resource(word)) {
             plan.warnings
-                .push(format!("no object belongs to the resource {named}; check its spelling"));
+                .push(format!("no object belongs to the resource {word}; check its spelling"));
         }
     }
     Ok(plan)
@@ -315,7 +314,7 @@ pub async fn plan(
 
 impl Planner<'_> {
     /// Reads a key's current state.
-    async fn now(&mut self, key: &Bytes) -> anyhow::Result<Option<KeyValue>> {
+    async fn current(&mut self, key: &Bytes) -> anyhow::Result<Option<KeyValue>> {
         if self.past.selection.contains(key) {
             return Ok(self.present.get(key).cloned());
         }
@@ -329,7 +328,7 @@ impl Planner<'_> {
     async fn after(&mut self, key: &Bytes, writes: &Writes) -> anyhow::Result<Option<KeyValue>> {
         match writes.get(key) {
             Some(write) => Ok(write.pair.clone()),
-            None => self.now(key).await,
+            None => self.current(key).await,
         }
     }
 
@@ -360,7 +359,7 @@ impl Planner<'_> {
     /// Whether an object passes `--only`, `--without` and `--selector`. A volume is selected with its claim.
     fn is_selected(&self, object: &Object) -> bool {
         let Options { only, without, selector, .. } = self.options;
-        let is_named = |list: &[String]| list.iter().any(|named| object.matches_resource(named));
+        let is_named = |list: &[String]| list.iter().any(|word| object.matches_resource(word));
         let claim =
             self.registry.volume(object).and_then(|volume| self.past.state.get(&volume.claim?.0));
         let has_labels = || {
@@ -397,7 +396,7 @@ impl Planner<'_> {
                 service.is_some_and(|service| service.json()["spec"]["selector"].is_object())
                     || (name.namespace, name.name) == (Some("default"), "kubernetes")
             }
-            _ => name.is_transient() || object.is_automatic(),
+            _ => name.is_transient() || object.is_automanaged(),
         };
         let is_bare_pod =
             name.resource == "pods" && object.is_readable() && object.owners().is_empty();
@@ -410,7 +409,7 @@ impl Planner<'_> {
                 .with
                 .iter()
                 .chain(&self.options.only)
-                .any(|named| object.matches_resource(named));
+                .any(|word| object.matches_resource(word));
         (is_regenerated && !is_requested).then_some(if is_bare_pod { BARE_POD } else { TRANSIENT })
     }
 
@@ -421,7 +420,7 @@ impl Planner<'_> {
         now: Option<&KeyValue>,
     ) -> anyhow::Result<Option<Result<Action, Reason>>> {
         let Self { registry, options, past, .. } = *self;
-        let Some(named) = then.or(now) else { return Ok(None) };
+        let Some(subject) = then.or(now) else { return Ok(None) };
         if then.map(|pair| (&pair.value, pair.lease)) == now.map(|pair| (&pair.value, pair.lease)) {
             return Ok(None);
         }
@@ -475,7 +474,7 @@ impl Planner<'_> {
         let is_storage =
             object.is_some_and(|object| object.name.is_claim() || object.name.is_volume());
         let is_default = object.is_some_and(|object| object.name.is_namespace_default());
-        let edited = past.edited.get(&named.key);
+        let edited = past.edited.get(&subject.key);
         match action {
             Action::Change
                 if is_same_content && (is_storage || !options.exact && !past.is_revert()) =>
@@ -510,9 +509,9 @@ impl Planner<'_> {
         if let Some(new) =
             new.as_ref().filter(|_| matches!(action, Action::Delete | Action::Replace))
         {
-            let is_ours = past.is_revert() && new.name.is_transient();
+            let is_exempt = past.is_revert() && new.name.is_transient();
             match Protection::of(new) {
-                Some(class) if !options.allow_delete.contains(&class) && !is_ours => {
+                Some(class) if !options.allow_delete.contains(&class) && !is_exempt => {
                     return reject(class.reason());
                 }
                 _ => {}

@@ -21,7 +21,7 @@ use crate::text::{RestorePoint, SECOND_MS, time};
 use crate::timeline::{End, MissingRevisions, Timeline, locate};
 
 pub const USE_FROM: &str = "use --from with an archive or a snapshot file";
-/// An archiver that received changes later than this does not know their times.
+/// If the archiver received a change with a longer delay than this, its time counts as unknown.
 const DELAY_MAX_MS: i64 = 10 * SECOND_MS;
 /// How many of the cluster's first keys are compared with a snapshot file.
 const COMPARED_KEYS: usize = 1000;
@@ -106,7 +106,7 @@ impl<'a> Reader<'a> {
         match self.cluster.position(end.position.revision).await {
             Ok(Some(position))
                 if position == end.position
-                    && !timeline.is_contradicted(self.cluster, position.revision).await =>
+                    && !timeline.has_diverged(self.cluster, position.revision).await =>
             {
                 Continuity::Continues
             }
@@ -211,7 +211,7 @@ impl<'a> Reader<'a> {
                 let mut oldest = first.max(start + 1);
                 if first <= start
                     && !self.is_foreign()
-                    && self.cluster.has_revision(range, start.max(1)).await?.is_some()
+                    && self.cluster.try_header_at(range, start.max(1)).await?.is_some()
                 {
                     let earlier = |events: &[Event]| {
                         if events[0].revision() <= start {
@@ -339,29 +339,29 @@ impl<'a> Reader<'a> {
             let forward_bytes = |file: &crate::bucket::SnapshotFile| {
                 file.bytes + timeline.bytes_between(file.revision, revision)
             };
-            let is_shorter = timeline.snapshot_for(revision, None).map_or(u64::MAX, forward_bytes)
+            let is_cheaper = timeline.snapshot_for(revision, None).map_or(u64::MAX, forward_bytes)
                 > timeline.bytes_between(revision, end);
             // If this fails, the snapshot is used instead.
-            if is_shorter
+            if is_cheaper
                 && revision <= end
-                && let Ok(Some(state)) = self.backwards(timeline, selection, revision, end).await
+                && let Ok(Some(state)) = self.rewind(timeline, selection, revision, end).await
             {
                 return Ok(view(state));
             }
         }
         let snapshot = timeline.download(revision, None, self.scratch_dir).await?;
         let mut state = snapshot.state(selection, snapshot.revision)?;
-        let forwards = |history: History| {
+        let replay_forward = |history: History| {
             let selected = history.events().filter(|event| selection.contains(&event.pair.key));
             selected.for_each(|event| apply(&mut state, event));
             Ok(())
         };
-        timeline.read(snapshot.revision, revision, forwards).await?;
+        timeline.read(snapshot.revision, revision, replay_forward).await?;
         Ok(view(state))
     }
 
     /// Reads the cluster at revision `end`, and reverts the changes after `revision`. `None` if a previous value is missing.
-    async fn backwards(
+    async fn rewind(
         &self,
         timeline: &Timeline,
         selection: &Selection,

@@ -57,7 +57,7 @@ pub fn printable(bytes: &[u8]) -> String {
 }
 
 /// Quotes bytes as one argument for bash.
-pub fn shell_word(bytes: &[u8]) -> String {
+pub fn shell_quote(bytes: &[u8]) -> String {
     let text = printable(bytes);
     if text.as_bytes() != bytes {
         return format!("$'{text}'");

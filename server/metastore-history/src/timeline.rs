@@ -19,10 +19,10 @@ const MAX_CONCURRENT_FETCHES: usize = 8;
 const OVERLAP_FILES: usize = 2;
 /// How many times a reader lists the files. An archiver may merge listed files before they are read.
 const LISTINGS_MAX: usize = 3;
-/// The time of a change is recorded as a span. If the requested time is inside a span up to this long, the change counts as later
-/// than it. Inside a longer span, the request fails.
+/// The time of a change is recorded as an interval. A restore point inside an interval up to this long excludes the change. One
+/// inside a longer interval is rejected.
 const UNCERTAINTY_MAX_MS: i64 = 2 * SECOND_MS;
-/// How many revisions [`Timeline::is_contradicted`] compares, and its timeout.
+/// How many revisions [`Timeline::has_diverged`] compares, and its timeout.
 const COMPARED_REVISIONS: i64 = 256;
 const COMPARE_TIMEOUT: Duration = Duration::from_secs(10);
 const TOO_OLD: &str = "the restore point is older than the archive; `status` shows its start";
@@ -194,7 +194,7 @@ impl Timeline {
 
     /// Whether the cluster has diverged from this timeline shortly before a revision. Equal positions do not rule that out:
     /// after a restore, the release of a lock can get the same revision again. False if they cannot be compared.
-    pub async fn is_contradicted(&self, cluster: &Cluster, revision: i64) -> bool {
+    pub async fn has_diverged(&self, cluster: &Cluster, revision: i64) -> bool {
         let compare = async {
             let after = self.oldest_revision().max(revision - COMPARED_REVISIONS);
             let mut archived: Option<History> = None;
@@ -207,7 +207,7 @@ impl Timeline {
             };
             self.read(after, revision, add).await?;
             match archived {
-                Some(archived) => cluster.contradicts(&archived).await,
+                Some(archived) => cluster.diverges_from(&archived).await,
                 None => Ok(false),
             }
         };

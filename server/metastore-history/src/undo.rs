@@ -31,7 +31,7 @@ use crate::reader::Reader;
 use crate::selection::{Selection, State, prefixed};
 use crate::snapshot::state_directory;
 use crate::source::{self, Source};
-use crate::text::{self, DAY_MS, RestorePoint, count, now_ms, shell_word};
+use crate::text::{self, DAY_MS, RestorePoint, count, now_ms, shell_quote};
 use crate::{bucket, diff, saved};
 
 /// Limits of one transaction, below a member's default limits. The keys are split into groups, each a nested transaction.
@@ -349,12 +349,12 @@ impl<'a> Undo<'a> {
         let (mut failed, mut has_objects) = (Failures::new(), false);
         for write in std::mem::take(&mut plan.writes) {
             // A volume that finishes its deletion takes its data with it.
-            let is_in_deletion = write.action == Action::Create
+            let is_terminating = write.action == Action::Create
                 && write.present.is_some()
                 && !self.is_volume(&write)
                 || terminating.contains(&write.key);
             let is_written = content(present.get(&write.key)) != content(write.present.as_ref())
-                && !is_in_deletion;
+                && !is_terminating;
             match new.remove(&write.key).filter(|new| !is_written && new.action == write.action) {
                 Some(new) => plan.writes.push(new),
                 None => {
@@ -423,7 +423,7 @@ impl<'a> Undo<'a> {
             None => vec![format!("revert={}", revisions.join(","))],
         };
         words.extend((registry != "/registry/").then(|| format!("--kubernetes-prefix={registry}")));
-        let words: Vec<_> = words.iter().map(|word| shell_word(word.as_bytes())).collect();
+        let words: Vec<_> = words.iter().map(|word| shell_quote(word.as_bytes())).collect();
         if command_name.is_some() && source.from.is_none() {
             self.print_line(
                 "without an archive, the undo can be reverted only until the next compaction",
@@ -559,7 +559,7 @@ impl<'a> Undo<'a> {
     ) -> anyhow::Result<Vec<Write>> {
         let started = Instant::now();
         let (mut writes, mut done) = (plan.writes, Vec::<Write>::new());
-        let mut late = BTreeMap::new();
+        let mut late_skips = BTreeMap::new();
         let confirmed: HashMap<_, _> =
             writes.iter().map(|write| (write.key.clone(), write.clone())).collect();
         for attempt in 1.. {
@@ -573,7 +573,7 @@ impl<'a> Undo<'a> {
                     self.send(batch).await?;
                 }
                 let new = self.plan(&self.flags.options).await?.0;
-                (writes, late) = (new.writes, new.skipped);
+                (writes, late_skips) = (new.writes, new.skipped);
                 // A volume that has vanished during the pass was reclaimed.
                 let registry = &self.past.selection.registry;
                 let is_reclaimed = |write: &mut Write| {
@@ -588,7 +588,7 @@ impl<'a> Undo<'a> {
                     has_vanished && volumes.any(|volume| volume.deletes_data)
                 };
                 let reclaimed = writes.extract_if(.., is_reclaimed).map(|write| write.item);
-                late.entry(RECLAIMED).or_default().extend(reclaimed);
+                late_skips.entry(RECLAIMED).or_default().extend(reclaimed);
                 let is_confirmed = |write: &Write| {
                     write.action == Action::Create
                         || confirmed.get(&write.key).is_some_and(|old| old.action == write.action)
@@ -606,7 +606,7 @@ impl<'a> Undo<'a> {
             };
             if !terminating.iter().any(is_pending) || attempt == MAX_ATTEMPTS {
                 self.report_failures(failed);
-                self.report_new_losses(late);
+                self.report_new_losses(late_skips);
                 break;
             }
         }
@@ -620,8 +620,8 @@ impl<'a> Undo<'a> {
         Ok(done)
     }
 
-    /// Waits until the controller of each marked container has finished one pass over its objects. A pass cannot be interrupted,
-    /// and ends with an update of the container. Meanwhile the mark keeps other controllers from recreating the deleted objects.
+    /// Waits until the controller of each terminating container has finished one pass over its objects. A pass cannot be interrupted,
+    /// and ends with an update of the container. Meanwhile the `deletionTimestamp` keeps other controllers from recreating the deleted objects.
     async fn wait_for_deletion_passes(&self, terminating: &BTreeSet<Bytes>) -> anyhow::Result<()> {
         let (cluster, past, selection) = (self.cluster, self.past, &self.past.selection);
         let _progress = ProgressLines::of("Waiting for the controller to pause");
@@ -662,7 +662,7 @@ impl<'a> Undo<'a> {
         Ok(())
     }
 
-    /// Returns the deletions of the ReplicaSets in marked namespaces that have fewer Pods than in the past. If the API server has
+    /// Returns the deletions of the ReplicaSets in terminating namespaces that have fewer Pods than in the past. If the API server has
     /// refused a new Pod because the namespace was being deleted, the controller keeps waiting for that Pod until the ReplicaSet is
     /// deleted.
     fn stalled_replica_sets(&self, present: &State, terminating: &BTreeSet<Bytes>) -> Vec<Write> {
@@ -689,13 +689,13 @@ impl<'a> Undo<'a> {
                 && !set.may_have_finalizers()
                 && only.is_empty()
                 && selector.is_empty()
-                && !without.iter().any(|named| set.matches_resource(named));
+                && !without.iter().any(|word| set.matches_resource(word));
             is_stalled.then(|| Write::new(self.past, Action::Delete, Some(now), None))
         });
         stalled.collect()
     }
 
-    /// Deletes stalled ReplicaSets, and writes them again at once. The API server can refuse Pods for a moment after the undo,
+    /// Deletes stalled ReplicaSets, and writes them again at once. The API server can briefly reject Pods after the undo,
     /// because it reads Namespaces from a cache.
     async fn restart_replica_sets(
         &mut self,
@@ -726,7 +726,7 @@ impl<'a> Undo<'a> {
     ) -> anyhow::Result<()> {
         let (pause, registry) = (self.flags.recheck_after, &self.past.selection.registry);
         let created: BTreeMap<_, _> = done.drain(..).map(|write| (write.key, write.item)).collect();
-        let is_ours = |key: &Bytes| {
+        let is_in_scope = |key: &Bytes| {
             created.contains_key(key)
                 || registry.containers(key).any(|key| terminating.contains(&key))
         };
@@ -763,7 +763,7 @@ impl<'a> Undo<'a> {
             self.report_new_losses(losses);
             plan.writes.retain(|write| {
                 write.action == Action::Create
-                    && is_ours(&write.key)
+                    && is_in_scope(&write.key)
                     && !needs_manual_undo(&write.key)
             });
             plan.writes
@@ -781,7 +781,7 @@ impl<'a> Undo<'a> {
                 .filter_map(|reason| plan.skipped.remove(&reason))
                 .flatten();
             let recreated: Vec<_> =
-                recreated.filter(|item| created.values().any(|ours| ours == item)).collect();
+                recreated.filter(|item| created.values().any(|other| other == item)).collect();
             self.row("check", &recreated, true, "controllers have recreated them with new UIDs");
             let is_lost = |key: &Bytes| {
                 is_gone(key) && registry.name(key).is_some_and(|name| !name.is_transient())
@@ -792,7 +792,7 @@ impl<'a> Undo<'a> {
                 .map(|(_, item)| item.clone())
                 .collect();
             lost.extend(
-                items.into_iter().filter(|item| !created.values().any(|ours| ours == item)),
+                items.into_iter().filter(|item| !created.values().any(|other| other == item)),
             );
             if lost.is_empty() {
                 self.print_line("all restored objects still exist");
@@ -1034,7 +1034,7 @@ impl<'a> Undo<'a> {
     }
 }
 
-/// Splits writes into the units that happen together or not at all.
+/// Splits writes into atomic units.
 fn units(writes: &[Write]) -> impl Iterator<Item = &[Write]> {
     writes.chunk_by(|_, next| next.is_in_previous_unit)
 }

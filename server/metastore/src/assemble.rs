@@ -93,7 +93,7 @@ pub fn bootstrap_command(identity: &Identity) -> Option<Bootstrap> {
             .seeds
             .iter()
             .map(|seed| MemberRecord {
-                id: seed.id,
+                id: seed.id.0,
                 // A member only counts as started once it has published its own name.
                 name: String::new(),
                 peer_urls: seed.peer_urls.clone(),
@@ -107,7 +107,7 @@ pub fn bootstrap_command(identity: &Identity) -> Option<Bootstrap> {
 /// Opens the member's storage health record.
 ///
 /// # Errors
-/// An I/O error if the record and its copy are both corrupt or unreadable.
+/// An I/O error if the record and its copy are both corrupt or unreadable. Treat it as fatal.
 pub fn health(config: &Config, identity: &Identity) -> io::Result<Arc<Health>> {
     let others = identity.seeds.iter().filter(|seed| seed.id != identity.member_id);
     let peer_urls = others.flat_map(|seed| seed.peer_urls.clone()).collect();
@@ -122,7 +122,7 @@ pub fn log_directory(config: &Config) -> PathBuf {
 /// The store's part of the data directory.
 ///
 /// # Errors
-/// If the directory cannot be created.
+/// An [`EngineError`] if the directory cannot be created. Treat it as fatal.
 pub fn engines(config: &Config, health: &Arc<Health>) -> Result<EngineDirectory, EngineError> {
     let engines = EngineDirectory::new(engine_kind(config), &config.member_dir())?;
     Ok(engines.with_health(Arc::clone(health)))
@@ -136,7 +136,7 @@ pub fn forms_cluster(identity: &Identity, log: &RaftLog, health: &Health) -> boo
 /// Opens the member's state machine. `replayed` is the last index of its log, and request ids start at `seed`.
 ///
 /// # Errors
-/// If the engine cannot be opened or read. Corruption is also recorded in the health record.
+/// An [`EngineError`] if the engine cannot be opened or read. It is fatal, but corruption is recorded, so a restart can repair it.
 pub fn state_machine(
     config: &Config,
     identity: &Identity,

@@ -32,7 +32,6 @@ async fn keep_timer_armed() {
     }
 }
 
-/// A connection for a client thread.
 type AcceptedConnection = (DetachedSocket, Arc<ClientEndpoint>);
 
 /// The threads that serve clients.
@@ -46,7 +45,7 @@ impl ClientThreads {
     /// Starts `count` threads that serve `routes`.
     ///
     /// # Errors
-    /// If a thread or its runtime cannot be created.
+    /// An I/O error if a thread or its runtime cannot be created. Treat it as fatal.
     pub fn start(
         routes: Routes,
         options: &ConnectionOptions,
@@ -86,7 +85,7 @@ impl ClientThreads {
             // Accept first: closing the socket would reset connections in the backlog.
             biased;
             () = self.accept_all(&socket, endpoint) => {}
-            () = self.serving.drained() => {}
+            () = self.serving.until_draining() => {}
         }
     }
 

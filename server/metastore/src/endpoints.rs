@@ -23,7 +23,7 @@ pub struct EndpointPlan {
 /// The sockets for `--listen-client-urls`, `--listen-client-http-urls` and `--listen-metrics-urls`.
 ///
 /// # Errors
-/// With etcd's text, if one address is given for two kinds of traffic or an `https` URL has no certificate.
+/// A message if one address is given for two kinds of traffic or an `https` URL has no certificate. Fix the options.
 pub fn plan(config: &Config) -> Result<Vec<EndpointPlan>, String> {
     let has_http_urls = !config.listen_client_http_urls.is_empty();
     let grpc = if has_http_urls { Traffic::Grpc } else { Traffic::Both };

@@ -22,16 +22,17 @@ use metastore_network::ListenUrl;
 use metastore_options::{
     ClusterState, Config, ConfigError, DiscoverySettings, InitialCluster, same_addresses,
 };
+use metastore_proto::MemberId;
 use metastore_proto::version::Version;
 
 use crate::discovery::{DiscoveryError, dns, registry};
 
 /// Timeout for an HTTP request to a peer.
-const MEMBERS_TIMEOUT: Duration = Duration::from_secs(5);
+const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a joining member retries peers that do not respond.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Size limit for a peer's response. Far more than any member list needs.
-const MEMBERS_BYTES_MAX: usize = 1 << 20;
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// Why a member cannot determine its identity.
 #[derive(Debug, thiserror::Error)]
@@ -54,7 +55,7 @@ pub enum BootstrapError {
 ///
 /// # Errors
 /// [`BootstrapError::Configuration`] needs different options. The other errors may be transient.
-pub async fn decide(config: &Config, dialer: &PeerDialer) -> Result<Identity, BootstrapError> {
+pub async fn identify(config: &Config, dialer: &PeerDialer) -> Result<Identity, BootstrapError> {
     let (cluster, token) = configured_members(config).await?;
     let seeds = seeds_of(&cluster, token);
     match config.initial_cluster_state {
@@ -92,7 +93,7 @@ pub async fn decide(config: &Config, dialer: &PeerDialer) -> Result<Identity, Bo
 /// The member that seeds a new mirror, or `None` if this member is joining an existing one.
 ///
 /// # Errors
-/// [`BootstrapError::Configuration`] unless `--initial-cluster` lists exactly this member.
+/// [`BootstrapError::Configuration`] unless `--initial-cluster` lists exactly this member. Fix the option.
 pub async fn mirror_seed_member(config: &Config) -> Result<Option<SeedMember>, BootstrapError> {
     if config.initial_cluster_state == ClusterState::Existing {
         return Ok(None);
@@ -144,7 +145,7 @@ fn seeds_of(cluster: &InitialCluster, token: &str) -> Vec<SeedMember> {
 /// Registers with the discovery service and waits for the other members.
 async fn discover(
     discovery: &DiscoverySettings,
-    local_id: u64,
+    local_id: MemberId,
     cluster: &InitialCluster,
 ) -> Result<Vec<SeedMember>, BootstrapError> {
     let discovered = registry::join(discovery, local_id, &cluster.to_string()).await?;
@@ -163,7 +164,7 @@ async fn discover(
 async fn check_not_bootstrapped(
     config: &Config,
     dialer: &PeerDialer,
-    local_id: u64,
+    local_id: MemberId,
     seeds: &[SeedMember],
 ) -> Result<(), BootstrapError> {
     let peers = seeds.iter().filter(|seed| seed.id != local_id);
@@ -179,7 +180,7 @@ async fn check_not_bootstrapped(
         return Ok(());
     };
     let started =
-        members.iter().any(|member| member.id == local_id && !member.client_urls.is_empty());
+        members.iter().any(|member| member.id == local_id.0 && !member.client_urls.is_empty());
     if started {
         return Err(BootstrapError::Configuration(format!(
             "member {local_id:x} has already been bootstrapped (name \"{}\"): its data directory is gone; \
@@ -202,7 +203,7 @@ async fn join(
         let attempt_started = Instant::now();
         match try_join(config, dialer, configured, seeds).await {
             Err(error @ BootstrapError::Peers(_))
-                if attempt_started.elapsed() >= MEMBERS_TIMEOUT
+                if attempt_started.elapsed() >= PEER_TIMEOUT
                     && started.elapsed() < JOIN_TIMEOUT =>
             {
                 tracing::warn!(%error, "failed to join the cluster; retrying");
@@ -275,13 +276,13 @@ fn identity_from_members(
     }
     Ok(Identity {
         cluster_id,
-        member_id: local.id,
+        member_id: MemberId(local.id),
         forms_cluster: false,
         log_exists: false,
         seeds: members
             .iter()
             .map(|member| SeedMember {
-                id: member.id,
+                id: MemberId(member.id),
                 name: member.name.clone(),
                 peer_urls: member.peer_urls.clone(),
                 is_learner: member.is_learner,
@@ -324,10 +325,10 @@ fn name_of<'a>(
 /// Checks that the cluster's version is compatible with this binary. At least one member must report it.
 async fn check_versions(
     dialer: &PeerDialer,
-    local_id: u64,
+    local_id: MemberId,
     members: &[HttpMember],
 ) -> Result<(), BootstrapError> {
-    let others = || members.iter().filter(|member| member.id != local_id);
+    let others = || members.iter().filter(|member| member.id != local_id.0);
     let requests = futures::future::join_all(others().map(|member| fetch_version(dialer, member)));
     let versions = requests.await;
     let requests = others().map(|member| fetch_from(dialer, member, DOWNGRADE_ENABLED_PATH));
@@ -409,7 +410,7 @@ async fn fetch_from(dialer: &PeerDialer, member: &HttpMember, path: &str) -> Opt
 }
 
 /// Waits until a running member of this cluster reports intact storage at one of the URLs.
-pub async fn until_a_peer_is_intact(dialer: &PeerDialer, cluster_id: u64, peer_urls: &[String]) {
+pub async fn wait_for_intact_peer(dialer: &PeerDialer, cluster_id: u64, peer_urls: &[String]) {
     const INTERVAL: Duration = Duration::from_millis(500);
     const ATTEMPTS_PER_WARNING: u32 = 20;
     let cluster_id = format!("{cluster_id:x}");
@@ -478,14 +479,14 @@ async fn fetch(
         });
         let response = sender.send_request(request).await.map_err(|error| error.to_string())?;
         let (parts, body) = response.into_parts();
-        let body = Limited::new(body, MEMBERS_BYTES_MAX)
+        let body = Limited::new(body, RESPONSE_BYTES_MAX)
             .collect()
             .await
             .map_err(|error| error.to_string())?
             .to_bytes();
         Ok((parts.status, parts.headers, body))
     };
-    tokio::time::timeout(MEMBERS_TIMEOUT, exchange)
+    tokio::time::timeout(PEER_TIMEOUT, exchange)
         .await
-        .map_err(|_| format!("no response within {MEMBERS_TIMEOUT:?}"))?
+        .map_err(|_| format!("no response within {PEER_TIMEOUT:?}"))?
 }

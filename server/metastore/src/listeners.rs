@@ -16,7 +16,7 @@ use metastore_member::peers::transport::{PeerSocket, server_tls};
 use metastore_network::sockets::{Address, BoundSocket};
 use metastore_network::stream::BoxedStream;
 use metastore_network::tls::{Endpoint, ServerTls, TlsError, TlsSettings};
-use metastore_network::{Callers, ListenUrl, tls};
+use metastore_network::{ListenUrl, ListenerKind, tls};
 use metastore_options::Config;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -33,7 +33,7 @@ const PEER_HTTP_CONNECTIONS_MAX: usize = 16;
 /// Generates the certificates for `--auto-tls` and `--peer-auto-tls` in the data directory, or reuses existing ones.
 ///
 /// # Errors
-/// If the data directory is not writable.
+/// A [`TlsError`] if the certificates cannot be generated or written. Treat it as fatal.
 pub fn generate_certificates(config: &mut Config) -> Result<(), TlsError> {
     let directory = config.data_dir.join("fixtures");
     let years = config.self_signed_cert_validity_years;
@@ -112,7 +112,7 @@ fn log_tls(side: &str, config: &Config, settings: &TlsSettings) {
 /// Binds `--listen-peer-urls`.
 ///
 /// # Errors
-/// [`RunError::Tls`] for unusable certificates, or [`RunError::Io`] if an address cannot be bound.
+/// [`RunError::Tls`] for unusable certificates, or [`RunError::Io`] if an address cannot be bound. Both are fatal.
 pub fn bind_peers(config: &Config) -> Result<Vec<PeerSocket>, RunError> {
     let settings = &config.peer_tls;
     tracing::info!(
@@ -170,7 +170,7 @@ pub struct ClientSocket {
 /// Binds all URLs for clients and metrics.
 ///
 /// # Errors
-/// [`RunError::Tls`] for unusable certificates or conflicting URLs, or [`RunError::Io`] if an address cannot be bound.
+/// [`RunError::Tls`] for unusable certificates or conflicting URLs, or [`RunError::Io`] if an address cannot be bound. Both are fatal.
 pub fn bind_clients(config: &Config) -> Result<Vec<ClientSocket>, RunError> {
     let settings = &config.client_tls;
     tracing::info!(
@@ -190,7 +190,7 @@ pub fn bind_clients(config: &Config) -> Result<Vec<ClientSocket>, RunError> {
                 // etcd verifies the SANs of metrics scrapers, but not of clients.
                 let checks =
                     plan.traffic == Traffic::Metrics && !settings.skip_client_san_verification;
-                Some(tls.checking_addresses(checks))
+                Some(tls.with_san_verification(checks))
             } else {
                 None
             };
@@ -245,8 +245,8 @@ impl ClientSocket {
     /// Binds the address if it is free, and returns whether it was.
     ///
     /// # Errors
-    /// Any bind error other than `AddrInUse`.
-    pub fn take_address(&mut self) -> io::Result<bool> {
+    /// Any bind error other than `AddrInUse`. Do not retry.
+    pub fn try_bind(&mut self) -> io::Result<bool> {
         match BoundSocket::bind(&self.plan.address, self.reuses_port) {
             Err(error) if is_in_use(&error) => return Ok(false),
             bound => self.socket = Some(bound?),
@@ -255,20 +255,20 @@ impl ClientSocket {
     }
 
     /// Unbinds the address.
-    pub fn release_address(&mut self) {
+    pub fn unbind(&mut self) {
         self.socket = None;
     }
 
     /// Starts accepting connections, if this member has the address. Until the member is ready, they reach only the web UI.
     ///
     /// # Errors
-    /// An I/O error if the socket cannot be registered with the runtime.
+    /// An I/O error if the socket cannot be registered with the runtime. The socket is then closed, so do not retry.
     pub fn accept(&mut self, threads: &Arc<ClientThreads>) -> io::Result<()> {
         let Some(socket) = self.socket.take() else { return Ok(()) };
         self.accepting_on = Some(socket.address().to_string());
         let socket = socket.register(match self.plan.traffic {
-            Traffic::Metrics => Callers::Monitors,
-            Traffic::Both | Traffic::Grpc | Traffic::Http => Callers::Clients,
+            Traffic::Metrics => ListenerKind::Metrics,
+            Traffic::Both | Traffic::Grpc | Traffic::Http => ListenerKind::Clients,
         })?;
         let (threads, endpoint) = (Arc::clone(threads), Arc::clone(&self.endpoint));
         tokio::spawn(async move { threads.accept(socket, endpoint).await });
@@ -278,7 +278,7 @@ impl ClientSocket {
     /// Accepts connections, and logs that they are served.
     ///
     /// # Errors
-    /// `AddrInUse` if the address is not bound, or an I/O error if the socket cannot be registered.
+    /// `AddrInUse` if the address is not bound, or an I/O error if the socket cannot be registered. Neither can be retried.
     pub fn serve(mut self, threads: &Arc<ClientThreads>) -> io::Result<()> {
         self.accept(threads)?;
         let Self { accepting_on, plan, .. } = self;

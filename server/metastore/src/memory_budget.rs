@@ -8,7 +8,7 @@ const MEBIBYTE: u64 = 1 << 20;
 const DEFAULT_BYTES: u64 = 512 * MEBIBYTE;
 /// Below this, the buffers would not hold one large request.
 const BYTES_MIN: u64 = 64 * MEBIBYTE;
-/// Up to this budget, the allocator's spare memory can get a member killed.
+/// Up to this budget, the allocator's spare memory can get a member OOM-killed.
 const TIGHT_BYTES_MAX: u64 = 256 * MEBIBYTE;
 
 /// The shares of the budget, in bytes. The rest is for requests in flight, the log, and the allocator.

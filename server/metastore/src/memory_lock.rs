@@ -10,8 +10,8 @@ const ADVICE: &str = "raise its limit (`ulimit -l unlimited`, LimitMEMLOCK=infin
 /// Locks all current and future pages. They are locked on first use, so reserved address space costs no memory.
 ///
 /// # Errors
-/// If the process may not lock unlimited memory. No finite limit is enough: the first allocation above it would abort
-/// the process.
+/// A message if the process may not lock unlimited memory. Treat it as fatal. No finite limit is enough: the first allocation
+/// above it would abort the process.
 pub fn lock() -> Result<(), String> {
     let limit = getrlimit(Resource::Memlock).current;
     let is_allowed =

@@ -73,7 +73,7 @@ pub fn address_marker(data_directory: &Path, socket: &ClientSocket) -> PathBuf {
 /// This is only checked once: after a restart, `marker` exists and no etcd member is needed.
 ///
 /// # Errors
-/// If the address cannot be bound or the marker cannot be written.
+/// An I/O error if the address cannot be bound or the marker cannot be written. Log it: the other addresses are still served.
 pub async fn serve_on_source_address(
     settings: MirrorSettings,
     keyspace: Arc<Keyspace>,
@@ -82,7 +82,7 @@ pub async fn serve_on_source_address(
     marker: &Path,
 ) -> io::Result<()> {
     if marker.exists() {
-        if socket.take_address()? {
+        if socket.try_bind()? {
             return socket.serve(&threads);
         }
         // The source reclaimed the address while this member was down.
@@ -105,7 +105,7 @@ pub async fn serve_on_source_address(
             has_restarted = true;
             continue;
         }
-        if !socket.take_address()? {
+        if !socket.try_bind()? {
             free_since = None;
             has_restarted = false;
             continue;
@@ -115,7 +115,7 @@ pub async fn serve_on_source_address(
             fs::write(marker, "")?;
             return socket.serve(&threads);
         }
-        socket.release_address();
+        socket.unbind();
     }
 }
 
@@ -152,7 +152,7 @@ async fn all_running(members: &Result<Vec<Arc<SourceCluster>>, String>) -> bool 
 }
 
 /// Waits until the log shows that the cluster is a mirror but this member has no usable source. Returns the reason.
-pub async fn until_source_is_missing(keyspace: &Keyspace, source: &Source) -> String {
+pub async fn wait_for_missing_source(keyspace: &Keyspace, source: &Source) -> String {
     if let Ok(Some(_)) = source {
         return std::future::pending().await;
     }

@@ -67,7 +67,7 @@ impl ConnectionService for Routes {
         if let Some(rejection) = rejection(&request) {
             return std::future::ready(rejection).boxed();
         }
-        if compression::is_announced(&request) {
+        if compression::is_compressed(&request) {
             let services = self.services.clone();
             let bytes_max = services.options().receive_bytes_max;
             let handler = move |request| services.call(request, remote);
@@ -112,7 +112,7 @@ impl Routes {
         let mut response = self.route_http(request, traffic).await;
         if needs_date {
             let date = httpdate::fmt_http_date(SystemTime::now());
-            let date = date.try_into().expect("a date is a header's value");
+            let date = date.try_into().expect("a date is a valid header value");
             response.headers_mut().insert(header::DATE, date);
         }
         response
@@ -129,14 +129,14 @@ impl Routes {
         if traffic == Traffic::Metrics {
             return self.pages.handle_metrics(&request.map(drop)).await;
         }
-        access::rename_beta_path(&mut request);
+        access::rewrite_beta_path(&mut request);
         let is_secure = request.extensions().get::<OverTls>().is_some();
         if let Some(rejection) = self.access.rejection(&request, is_secure) {
-            request.into_body().discard_announced().await;
+            request.into_body().drain_if_small().await;
             return rejection;
         }
         if self.would_ignore_certificate(&request) {
-            request.into_body().discard_announced().await;
+            request.into_body().drain_if_small().await;
             return http_response::error(StatusCode::BAD_REQUEST, CERTIFICATE_IGNORED);
         }
         let origin = request.headers().get(header::ORIGIN).cloned();
@@ -183,11 +183,11 @@ impl Routes {
         if let Some(ui) = &self.ui
             && let Some(response) = ui.serve(&request)
         {
-            body.discard_announced().await;
+            body.drain_if_small().await;
             return response;
         }
         let response = self.pages.handle_client(&request).await;
-        body.discard_announced().await;
+        body.drain_if_small().await;
         response
     }
 }

@@ -35,9 +35,9 @@ use metastore_member::{LogObserver, Member, StateMachine, repair, reserve, tasks
 use metastore_mirror::Mirror;
 use metastore_network::ListenUrl;
 use metastore_options::Config;
-use metastore_proto::LogIndex;
 use metastore_proto::internal::MembershipCommand;
 use metastore_proto::internal::membership_command::Change;
+use metastore_proto::{LogIndex, MemberId};
 use metastore_raft_log::{LogIdentity, LogOptions, RaftLog, RealDisk};
 use metastore_store::HashKv;
 use metastore_telemetry::log::Level;
@@ -58,12 +58,11 @@ use crate::run_error::RunError;
 use crate::{assemble, memory_lock};
 
 /// HTTP connections on the peer port that may be queued.
-const PEER_HTTP_CONNECTIONS_MAX: usize = 256;
+const PEER_HTTP_BACKLOG: usize = 256;
 /// How long an otherwise ready new member waits for the cluster version. If a member is missing, the leader decides it
 /// after one second.
 const CLUSTER_VERSION_WAIT_MAX: Duration = Duration::from_secs(2);
-/// The poll interval for that.
-const CLUSTER_VERSION_INTERVAL: Duration = Duration::from_millis(5);
+const VERSION_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Timeout for the final flush, which only speeds up the next start. Time left over from the leadership transfer is
 /// added.
 const FINAL_FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
@@ -108,7 +107,7 @@ async fn run_steps(mut config: Config) -> Result<(), RunError> {
         && let Some(peer_urls) = health.postpone_store_repair()
     {
         tokio::select! {
-            () = first_start::until_a_peer_is_intact(&sockets.dialer, identity.cluster_id, &peer_urls) => {}
+            () = first_start::wait_for_intact_peer(&sockets.dialer, identity.cluster_id, &peer_urls) => {}
             never = listeners::refuse_connections(&sockets.peer_sockets) => match never {},
             _ = signals.stop() => return Ok(()),
         }
@@ -134,7 +133,7 @@ async fn run_steps(mut config: Config) -> Result<(), RunError> {
     let clients = serve(&config, &running.member, mirror, running.client_sockets, root_password)?;
     let exit_reason = tokio::select! {
         exit_reason = wait_for_exit(&mut signals, running.events) => exit_reason,
-        reason = crate::mirror::until_source_is_missing(&keyspace, &source) => ExitReason::Failed(reason),
+        reason = crate::mirror::wait_for_missing_source(&keyspace, &source) => ExitReason::Failed(reason),
         () = repair::wait_until_repair_is_due(Arc::clone(&running.member)) => ExitReason::Repair,
     };
     let outcome = match exit_reason {
@@ -168,7 +167,6 @@ fn restart_if_corrupt(config: &Config, health: &Health, error: RunError) -> RunE
     RunError::Restart
 }
 
-/// The signals that stop a process.
 struct Signals {
     terminate: Signal,
     interrupt: Signal,
@@ -296,7 +294,7 @@ async fn identify(
     }
     // Discovering the other members may take forever.
     let identity = tokio::select! {
-        identity = first_start::decide(config, &sockets.dialer) => identity?,
+        identity = first_start::identify(config, &sockets.dialer) => identity?,
         never = listeners::refuse_connections(&sockets.peer_sockets) => match never {},
         _ = signals.stop() => return Ok(None),
     };
@@ -346,10 +344,10 @@ impl Data {
         }
         let forms_cluster = assemble::forms_cluster(&identity, &log, health);
         if forms_cluster {
-            let voters: BTreeSet<u64> = identity.seeds.iter().map(|seed| seed.id).collect();
-            metastore_consensus::form_cluster(&log, identity.member_id, voters)?;
+            let voters: BTreeSet<MemberId> = identity.seeds.iter().map(|seed| seed.id).collect();
+            metastore_consensus::bootstrap_cluster(&log, identity.member_id, voters)?;
         }
-        if let Some(reason) = state_machine.directory.current().check_binary_version() {
+        if let Some(reason) = state_machine.member_list.current().check_binary_version() {
             return Err(RunError::Fatal(reason));
         }
         let is_checked = is_restart && config.feature_gates.is_enabled("InitialCorruptCheck");
@@ -369,7 +367,7 @@ fn open_log(
 ) -> Result<RaftLog, RepairError> {
     let log_directory = assemble::log_directory(config);
     let log_identity =
-        LogIdentity { cluster_id: identity.cluster_id, member_id: identity.member_id };
+        LogIdentity { cluster_id: identity.cluster_id, member_id: identity.member_id.0 };
     let options = LogOptions { observer: Some(Arc::new(LogObserver)), ..LogOptions::default() };
     let storage = Storage {
         engines,
@@ -390,7 +388,7 @@ fn open_log(
 fn force_new_cluster(
     log: &RaftLog,
     state_machine: &StateMachine,
-    member_id: u64,
+    member_id: MemberId,
 ) -> std::io::Result<()> {
     metastore_consensus::align_log(log, state_machine, member_id)?;
     if log.state().last.is_none() {
@@ -403,7 +401,7 @@ fn force_new_cluster(
         "forcing a new cluster: this member becomes the only one, the others are removed"
     );
     let command = MembershipCommand {
-        change: Some(Change::ForceSingle(member_id)),
+        change: Some(Change::ForceSingle(member_id.0)),
         ..MembershipCommand::default()
     };
     metastore_consensus::force_single_member(log, member_id, command.encode_to_vec().into())
@@ -427,7 +425,7 @@ async fn join(
     let Data { identity, log, state_machine, forms_cluster, hash_at_start } = data;
     // The first event ends the process, so one slot is enough.
     let (events, received_events) = mpsc::channel(1);
-    let (http, http_connections) = mpsc::channel(PEER_HTTP_CONNECTIONS_MAX);
+    let (http, http_connections) = mpsc::channel(PEER_HTTP_BACKLOG);
     let peer_service = Arc::new(PeerService::new(events.clone(), http));
     let handler = Arc::clone(&peer_service) as Arc<dyn PeerHandler>;
     let listener_handler = Arc::clone(&handler);
@@ -436,7 +434,7 @@ async fn join(
         assemble::consensus_options(config, &identity, health),
         log,
         Arc::clone(&state_machine) as _,
-        Arc::new(Peers::new(Arc::clone(&state_machine.directory), identity.seeds.clone())),
+        Arc::new(Peers::new(Arc::clone(&state_machine.member_list), identity.seeds.clone())),
         Arc::new(sockets.dialer),
         move || transport::listeners(peer_sockets, &listener_handler),
         handler,
@@ -565,8 +563,8 @@ fn serve(
 /// Until then, no member can join and version-dependent requests are rejected.
 async fn wait_for_cluster_version(member: &Member) {
     let decided = async {
-        while member.directory.current().version().is_none() {
-            tokio::time::sleep(CLUSTER_VERSION_INTERVAL).await;
+        while member.member_list.current().version().is_none() {
+            tokio::time::sleep(VERSION_POLL_INTERVAL).await;
         }
     };
     // Serving matters more: the decision may be waiting for members that are down.
@@ -632,7 +630,7 @@ async fn stop(config: &Config, member: &Member, stop: &watch::Sender<bool>, is_g
     member.keyspace.state().close();
     member.replication.consensus.shutdown().await;
     // Flushing traces blocks on the collector connection, which this thread drives.
-    if traces::is_on() && tokio::task::spawn_blocking(traces::stop).await.is_err() {
+    if traces::is_enabled() && tokio::task::spawn_blocking(traces::stop).await.is_err() {
         tracing::warn!("failed to flush traces");
     }
     log_shutdown(config, "closed etcd server");

@@ -41,7 +41,7 @@ impl ClientOptions {
     /// Reads the global flags.
     ///
     /// # Errors
-    /// If a TLS flag names an empty path, or the password prompt fails.
+    /// A [`Failure`] if a TLS flag is empty, or the password prompt fails.
     pub fn from_flags(arguments: &Arguments) -> Result<Self, Failure> {
         for name in ["cert", "key", "cacert"] {
             if arguments.is_set(name) && arguments.bytes(name).is_empty() {
@@ -78,7 +78,7 @@ impl ClientOptions {
     /// Replaces the endpoints with the usable SRV records of `--discovery-srv`, if there are any.
     ///
     /// # Errors
-    /// If the DNS lookup fails or finds no records.
+    /// A [`Failure`] if the DNS lookup fails or finds no records.
     pub async fn discover(&mut self, arguments: &Arguments) -> Result<(), Failure> {
         let domain = arguments.text("discovery-srv");
         if domain.is_empty() {
@@ -111,7 +111,7 @@ impl ClientOptions {
     /// Returns the options for the destination of `make-mirror`, from the `--dest-` flags.
     ///
     /// # Errors
-    /// If the password prompt fails.
+    /// A [`Failure`] if the password prompt fails.
     pub fn destination(&self, endpoint: &str, arguments: &Arguments) -> Result<Self, Failure> {
         Ok(Self {
             tls: tls(arguments, "dest-", false, false),
@@ -129,7 +129,7 @@ impl ClientOptions {
         let tls = self.tls.as_ref().map(ClientTls::open).transpose();
         let tls = tls.map_err(Failure::arguments)?;
         let dial = DialOptions {
-            tls: tls.map(|tls| tls.expecting(self.server_name.clone())),
+            tls: tls.map(|tls| tls.with_server_name(self.server_name.clone())),
             ..self.dial.clone()
         };
         let open = |endpoints: &[String]| Cluster::new(endpoints, dial.clone());
@@ -204,7 +204,7 @@ impl Client {
     /// Connects to the first endpoint that responds, and authenticates there.
     ///
     /// # Errors
-    /// If no endpoint responds within the command timeout, or authentication fails.
+    /// A [`Failure`] if no endpoint responds within the command timeout, or authentication fails.
     pub async fn connect(options: &ClientOptions) -> Result<Self, Failure> {
         if options.endpoints.is_empty() {
             return Err(Failure::arguments("no endpoint is given"));

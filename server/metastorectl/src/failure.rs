@@ -21,7 +21,7 @@ pub enum ExitCode {
     BadArguments = 128,
 }
 
-/// The error of a command.
+/// The error of a command. Callers propagate it to `main`, which prints it and exits with its code.
 #[derive(Debug)]
 pub struct Failure {
     /// The process's exit code.
@@ -45,7 +45,6 @@ const HINTS: &[(&str, &str)] = &[
     ("user name is empty", "authentication is enabled; log in with --user"),
     ("connection reset by peer", "check whether the endpoint uses TLS: http:// or https://"),
     ("unknown authority", "pass the certificate of the cluster's CA with --cacert"),
-    ("unsupported output format", "--write-out must be simple, fields, json, protobuf or table"),
 ];
 
 /// Returns the candidate that a mistyped name most likely means.

@@ -100,7 +100,7 @@ impl Arguments {
     /// Parses arguments with these flags.
     ///
     /// # Errors
-    /// If a flag is unknown, or its value is missing or invalid.
+    /// A [`Failure`] if a flag is unknown, or its value is missing or invalid.
     pub fn parse(arguments: &[OsString], flags: &[&FlagSpec]) -> Result<Self, Failure> {
         let mut parsed = Self {
             values: flags.iter().map(|flag| (flag.name, flag.default.into())).collect(),
@@ -184,7 +184,7 @@ impl Arguments {
     /// Sets a flag, as if it had been given.
     ///
     /// # Errors
-    /// If the value is invalid for the flag's kind.
+    /// A [`Failure`] if the value is invalid for the flag's kind.
     pub fn set(&mut self, flag: &FlagSpec, value: &OsStr) -> Result<(), Failure> {
         let valid = match (flag.kind, value.to_str()) {
             (Kind::Bytes, _) | (Kind::Text | Kind::List, Some(_)) => true,
@@ -205,9 +205,9 @@ impl Arguments {
             let message = format!("invalid argument {value} for \"--{}\" flag", flag.name);
             return Err(Failure::error(message).with_hint(Some(format!("expected {expected}"))));
         }
-        let again = self.set.contains(&flag.name);
+        let is_repeated = self.set.contains(&flag.name);
         let stored = self.values.entry(flag.name).or_default();
-        if flag.kind == Kind::List && again {
+        if flag.kind == Kind::List && is_repeated {
             stored.push(",");
             stored.push(value);
         } else {
@@ -275,7 +275,7 @@ impl Arguments {
 /// Returns an argument as a string. Unlike keys, user and role names must be UTF-8.
 ///
 /// # Errors
-/// If the argument is not valid UTF-8. The message is clientv3's.
+/// A [`Failure`] if the argument is not valid UTF-8. The message is clientv3's.
 pub fn text(argument: &OsStr) -> Result<&str, Failure> {
     argument.to_str().ok_or_else(|| {
         let quoted = quote(argument.as_bytes());

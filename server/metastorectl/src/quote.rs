@@ -115,7 +115,7 @@ fn number(text: &[u8], digits: usize, radix: u32) -> Option<(u32, &[u8])> {
 /// Splits a line into arguments: words, `'literal'`, and `"quoted as in Go"`.
 ///
 /// # Errors
-/// If a quoted argument is unterminated or contains an invalid escape.
+/// A [`Failure`] if a quoted argument is unterminated or contains an invalid escape.
 pub fn split_arguments(line: &[u8]) -> Result<Vec<OsString>, Failure> {
     let mut arguments = Vec::new();
     let mut rest = line.trim_ascii_start();

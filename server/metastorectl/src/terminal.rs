@@ -11,16 +11,16 @@ use crate::failure::Failure;
 /// Prompts for a password with echo turned off.
 ///
 /// # Errors
-/// If the standard input ends or cannot be read.
+/// A [`Failure`] if the standard input ends or cannot be read.
 pub fn prompt_password(prompt: &str) -> Result<String, Failure> {
     eprint!("{prompt}");
     let stdin = std::io::stdin();
     let before = tcgetattr(&stdin).ok();
     if let Some(before) = &before {
-        let mut silent = before.clone();
-        silent.local_modes.remove(LocalModes::ECHO);
+        let mut no_echo = before.clone();
+        no_echo.local_modes.remove(LocalModes::ECHO);
         // This fails only if stdin is no longer a terminal, and then there is no echo.
-        let _ = tcsetattr(&stdin, OptionalActions::Flush, &silent);
+        let _ = tcsetattr(&stdin, OptionalActions::Flush, &no_echo);
     }
     let mut line = String::new();
     let read = stdin.lock().read_line(&mut line);
@@ -38,19 +38,19 @@ pub fn prompt_password(prompt: &str) -> Result<String, Failure> {
 /// Prompts twice for a new password.
 ///
 /// # Errors
-/// If the password is empty, or the confirmation differs.
+/// A [`Failure`] if the password is empty, or the confirmation differs.
 pub fn prompt_new_password(user: &str) -> Result<String, Failure> {
-    let ask = |prompt: String| {
+    let read_password = |prompt: String| {
         prompt_password(&prompt).map_err(|failure| {
             Failure::arguments(format!("failed to ask password: {}", failure.message))
         })
     };
-    let password = ask(format!("Password of {user}: "))?;
+    let password = read_password(format!("Password of {user}: "))?;
     if password.is_empty() {
         return Err(Failure::arguments("empty password"));
     }
-    let again = ask(format!("Type password of {user} again for confirmation: "))?;
-    if password != again {
+    let confirmation = read_password(format!("Type password of {user} again for confirmation: "))?;
+    if password != confirmation {
         return Err(Failure::arguments("given passwords are different"));
     }
     Ok(password)
@@ -67,8 +67,8 @@ pub fn read_word() -> String {
 /// Returns the argument at a position, or else all of stdin.
 ///
 /// # Errors
-/// If the argument is missing, and stdin is empty.
-pub fn argument_or_input(arguments: &[OsString], position: usize) -> Result<Vec<u8>, Failure> {
+/// A [`Failure`] if the argument is missing, and stdin is empty.
+pub fn argument_or_stdin(arguments: &[OsString], position: usize) -> Result<Vec<u8>, Failure> {
     if let Some(argument) = arguments.get(position) {
         return Ok(argument.clone().into_vec());
     }

@@ -8,7 +8,7 @@ use metastore_consensus::state_machine::AppliedState;
 use metastore_data_directory::engines::{EngineDirectory, EngineKind};
 use metastore_data_directory::health::Health;
 use metastore_data_directory::identity::Identity;
-use metastore_data_directory::members::Directory;
+use metastore_data_directory::members::MemberList;
 use metastore_data_directory::{applied_position, identity as identity_file, marker};
 use metastore_etcd_files::etcd_directory::EtcdDirectory;
 use metastore_etcd_files::etcd_members::read_members;
@@ -47,7 +47,7 @@ impl OpenDirectory {
         }
     }
 
-    /// Opens a temporary stand-in, and leaves the directory itself unchanged.
+    /// Opens a temporary overlay, and leaves the directory itself unchanged.
     pub fn open_overlay(path: &Path, wal_directory: Option<&Path>) -> Result<Self, Failure> {
         let temporary = TempDir::new()?;
         tracing::info!(copy = %temporary.path().display(), "the data directory is read-only; opening a temporary copy");
@@ -99,7 +99,7 @@ impl OpenDirectory {
         let log = RaftLog::open_inline(
             Arc::new(RealDisk),
             &log_directory,
-            LogIdentity { cluster_id: identity.cluster_id, member_id: identity.member_id },
+            LogIdentity { cluster_id: identity.cluster_id, member_id: identity.member_id.0 },
             LogOptions::default(),
         )?;
         if let Some(problem) = Health::open(&member_directory, Vec::new())?.problem() {
@@ -121,7 +121,7 @@ impl OpenDirectory {
         end.saturating_sub(next)
     }
 
-    /// Warns that the store is not complete.
+    /// Warns if the log has unapplied entries.
     pub fn warn_about_unapplied(&self) {
         let entries = self.unapplied();
         if entries > 0 {
@@ -160,7 +160,7 @@ fn from_directory(directory: &OpenDirectory) -> Result<Value, Failure> {
         Some(stored) => peer::Vote::decode(stored.clone())?,
         None => peer::Vote::default(),
     };
-    let members = Directory::load(&directory.reader)?;
+    let members = MemberList::load(&directory.reader)?;
     let last = state.last;
     // openraft counts entries from 0, etcd from 1.
     let applied = directory.applied.position;
@@ -207,9 +207,9 @@ fn from_etcd_directory(directory: &EtcdDirectory) -> Result<Value, Failure> {
         ("appliedTerm", json!(member.position.term)),
         ("committedIndex", json!(member.committed.index + 1)),
         ("votedFor", json!(format!("{:x}", member.vote.1))),
-        ("clusterVersion", json!(member.directory.cluster_version)),
-        ("members", members_to_json(member.directory.members.values())),
-        ("removedMembers", removed_to_json(&member.directory)),
+        ("clusterVersion", json!(member.member_list.cluster_version)),
+        ("members", members_to_json(member.member_list.members.values())),
+        ("removedMembers", removed_to_json(&member.member_list)),
     ] {
         summary[name] = value;
     }
@@ -262,7 +262,7 @@ fn members_to_json<'a>(members: impl Iterator<Item = &'a MemberRecord>) -> Value
         .collect()
 }
 
-fn removed_to_json(directory: &Directory) -> Value {
-    let ids = directory.removed.iter();
+fn removed_to_json(member_list: &MemberList) -> Value {
+    let ids = member_list.removed.iter();
     ids.map(|id| Value::from(format!("{id:x}"))).collect()
 }

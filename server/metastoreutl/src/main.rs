@@ -26,14 +26,12 @@ use metastore_proto::version;
 
 use print::{Format, print_line};
 
-/// Exit status when a command failed.
 const EXIT_ERROR: u8 = 1;
-/// Exit status for an output format that a command does not have.
+/// Exit status for an unsupported output format.
 const EXIT_BAD_FEATURE: u8 = 4;
-/// Exit status for arguments that contradict each other.
+/// Exit status for invalid or conflicting arguments.
 const EXIT_BAD_ARGUMENTS: u8 = 128;
 
-/// The error of a command.
 #[derive(Debug)]
 struct Failure {
     text: String,
@@ -229,7 +227,7 @@ fn main() -> ExitCode {
             return ExitCode::from(if error.use_stderr() { EXIT_ERROR } else { 0 });
         }
     };
-    start_log();
+    init_logging();
     // A data directory is for its owner only.
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
     match execute(line) {
@@ -242,7 +240,7 @@ fn main() -> ExitCode {
 }
 
 /// Logs go to stderr, so that stdout can be parsed.
-fn start_log() {
+fn init_logging() {
     let subscriber = tracing_subscriber::fmt()
         .with_writer(progress::clear_line)
         .with_ansi(std::io::stderr().is_terminal())

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use metastore_etcd_files::etcd_directory::EtcdDirectory;
 use metastore_etcd_files::etcd_messages::StoredMember;
-use metastore_etcd_files::etcd_output::{EtcdOutput, make_directory};
+use metastore_etcd_files::etcd_output::{EtcdOutput, create_directory};
 use metastore_etcd_files::import::{Target, import};
 
 use super::progress;
@@ -33,7 +33,7 @@ fn from_etcd(arguments: &MigrateArguments, etcd: &Path) -> Result<(), Failure> {
     let ttl_min = metastore_lease::minimum_ttl_seconds(HEARTBEAT_INTERVAL, ELECTION_TIMEOUT);
     let (database, member) = progress::spin("Reading etcd's log", || source.read(ttl_min))?;
     let member_directory = arguments.data_dir.join("member");
-    make_directory(&member_directory)?;
+    create_directory(&member_directory)?;
     let target = Target {
         member_directory: &member_directory,
         wal_directory: arguments.wal_dir.as_deref(),
@@ -46,7 +46,7 @@ fn from_etcd(arguments: &MigrateArguments, etcd: &Path) -> Result<(), Failure> {
         "data-dir" = %arguments.data_dir.display(),
         "member-id" = format!("{:x}", member.identity.member_id),
         "cluster-id" = format!("{:x}", member.identity.cluster_id),
-        revision = imported.numbers.revision,
+        revision = imported.revisions.revision,
         "unapplied-entries" = member.entries.len(),
         "migrated the etcd member; its directory is unchanged"
     );
@@ -62,8 +62,8 @@ fn to_etcd(arguments: &MigrateArguments, snapshot: &Path) -> Result<(), Failure>
         Some(directory) => directory.clone(),
         None => member_directory.join("wal"),
     };
-    make_directory(&snapshots)?;
-    make_directory(&log)?;
+    create_directory(&snapshots)?;
+    create_directory(&log)?;
     let output = EtcdOutput {
         member_id: restored.member_id,
         cluster_id: restored.cluster_id,

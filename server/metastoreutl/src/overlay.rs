@@ -1,4 +1,4 @@
-//! A writable stand-in for a read-only data directory. Opening the log and the store writes to them.
+//! A writable overlay of a read-only data directory. Opening the log and the store writes to them.
 
 use std::path::Path;
 use std::{fs, io};

@@ -22,7 +22,7 @@ pub(super) fn compact_revision(file: &BoltFile) -> Result<i64, Failure> {
     Ok(compacted)
 }
 
-/// Visitor of the records of a file.
+/// Called with the revision, the tombstone flag and the value of each record.
 type RecordVisitor<'a> = dyn FnMut(Revision, bool, &[u8]) -> Result<(), prost::DecodeError> + 'a;
 
 /// Visits the records of a file.

@@ -7,14 +7,15 @@ use metastore_auth::password::{self, BcryptCost};
 use metastore_consensus::state_machine::LogPosition;
 use metastore_data_directory::identity::Identity;
 use metastore_data_directory::ids as identity;
-use metastore_data_directory::members::Directory;
+use metastore_data_directory::members::MemberList;
 use metastore_etcd_files::etcd_directory::seeds;
 use metastore_etcd_files::etcd_members::read_members;
-use metastore_etcd_files::etcd_output::make_directory;
+use metastore_etcd_files::etcd_output::create_directory;
 use metastore_etcd_files::format::digest::DigestCheck;
 use metastore_etcd_files::format::{BoltFile, digest};
 use metastore_etcd_files::import::{NewMember, RestoredAuth, Target, import};
 use metastore_options::InitialCluster;
+use metastore_proto::MemberId;
 use metastore_proto::internal::MemberRecord;
 
 use super::{EXIT_ERROR, Failure, MemberArguments, RestoreArguments, progress};
@@ -47,7 +48,6 @@ pub(super) fn run(arguments: &RestoreArguments) -> Result<(), Failure> {
     );
     let database = open(filename, member.skip_hash_check)?;
     let member_directory = data_directory.join("member");
-    make_directory(&member_directory)?;
     let target = Target {
         member_directory: &member_directory,
         wal_directory: wal_dir.as_deref(),
@@ -60,13 +60,14 @@ pub(super) fn run(arguments: &RestoreArguments) -> Result<(), Failure> {
         None if *disable_auth => RestoredAuth::Off,
         None => RestoredAuth::Kept,
     };
+    create_directory(&member_directory)?;
     let imported = import(&database, &new_member, &target, &mut |bytes| progress.inc(bytes))?;
     drop(progress);
     tracing::info!(
         "data-dir" = %data_directory.display(),
         "member-id" = format!("{:x}", restored.member_id),
         "cluster-id" = format!("{:x}", restored.cluster_id),
-        revision = imported.numbers.revision,
+        revision = imported.revisions.revision,
         "restored snapshot"
     );
     Ok(())
@@ -138,7 +139,7 @@ pub(super) fn reject_existing(
 
 /// The identity of the restored cluster, from the command line.
 pub(super) struct Restored {
-    pub member_id: u64,
+    pub member_id: MemberId,
     pub cluster_id: u64,
     /// Sorted by id, like the log entries that add them.
     pub members: Vec<MemberRecord>,
@@ -183,7 +184,7 @@ impl Restored {
             .members
             .iter()
             .map(|(name, urls)| MemberRecord {
-                id: identity::member_id(urls, token),
+                id: identity::member_id(urls, token).0,
                 name: name.clone(),
                 peer_urls: urls.iter().map(ToString::to_string).collect(),
                 client_urls: Vec::new(),
@@ -193,7 +194,7 @@ impl Restored {
         members.sort_by_key(|member| member.id);
         Ok(Self {
             member_id: identity::member_id(local_urls, token),
-            cluster_id: identity::cluster_id(members.iter().map(|member| member.id)),
+            cluster_id: identity::cluster_id(members.iter().map(MemberRecord::id)),
             members,
             revision_bump,
         })
@@ -205,10 +206,10 @@ impl Restored {
         arguments: &MemberArguments,
     ) -> Result<NewMember, Failure> {
         let members = self.members.iter().cloned();
-        let directory = Directory {
-            members: members.map(|member| (member.id, member)).collect(),
+        let member_list = MemberList {
+            members: members.map(|member| (member.id(), member)).collect(),
             cluster_version: read_members(database)?.cluster_version,
-            ..Directory::default()
+            ..MemberList::default()
         };
         // As if one entry had added each member; etcd counts entries from 1, openraft from 0.
         let position = LogPosition { term: FIRST_TERM, index: self.members.len() as u64 - 1 };
@@ -220,9 +221,9 @@ impl Restored {
                 member_id: self.member_id,
                 forms_cluster: false,
                 log_exists: true,
-                seeds: seeds(&directory),
+                seeds: seeds(&member_list),
             },
-            directory,
+            member_list,
             position,
             vote: (FIRST_TERM, first),
             entries: Vec::new(),

@@ -7,11 +7,12 @@ use bytes::Bytes;
 use metastore_consensus::state_machine::LogPosition;
 use metastore_data_directory::engines::EngineKind;
 use metastore_data_directory::identity::Identity;
-use metastore_data_directory::members::Directory;
+use metastore_data_directory::members::MemberList;
 use metastore_etcd_files::etcd_directory::seeds;
 use metastore_etcd_files::export::{FileReceiver, export};
 use metastore_etcd_files::format::BoltFile;
 use metastore_etcd_files::import::{NewMember, RestoredAuth, Target, auth_rows, import};
+use metastore_proto::MemberId;
 use metastore_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, LeaseCheckpoint, LeaseCheckpointRequest,
     LeaseGrantRequest, PutRequest,
@@ -42,7 +43,7 @@ enum Step {
     /// Compacts to this part of the history, in 255ths.
     Compact(u8),
     /// Deletes at most this many compacted records.
-    Collect(usize),
+    CollectGarbage(usize),
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -53,7 +54,7 @@ fn step() -> impl Strategy<Value = Step> {
         1 => (1i64..3).prop_map(Step::Grant),
         1 => (1i64..3).prop_map(Step::Revoke),
         1 => any::<u8>().prop_map(Step::Compact),
-        1 => (1usize..5).prop_map(Step::Collect),
+        1 => (1usize..5).prop_map(Step::CollectGarbage),
     ]
 }
 
@@ -100,7 +101,7 @@ fn run(applier: &mut Applier, reader: &Reader, step: &Step) {
                 physical: false,
             }),
         ),
-        Step::Collect(records) => {
+        Step::CollectGarbage(records) => {
             let _ = reader.collect_garbage_step(records).expect("the engine works");
         }
     }
@@ -121,9 +122,9 @@ impl FileReceiver for FileWriter {
 }
 
 fn new_member() -> NewMember {
-    let mut directory = Directory::default();
-    directory.members.insert(
-        7,
+    let mut member_list = MemberList::default();
+    member_list.members.insert(
+        MemberId(7),
         MemberRecord {
             id: 7,
             name: "one".to_owned(),
@@ -135,12 +136,12 @@ fn new_member() -> NewMember {
     NewMember {
         identity: Identity {
             cluster_id: 9,
-            member_id: 7,
+            member_id: MemberId(7),
             forms_cluster: false,
             log_exists: true,
-            seeds: seeds(&directory),
+            seeds: seeds(&member_list),
         },
-        directory,
+        member_list,
         position,
         vote: (1, 7),
         entries: Vec::new(),

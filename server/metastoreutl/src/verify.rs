@@ -24,10 +24,8 @@ use super::{EXIT_ERROR, Failure, progress, records, status};
 const PROBLEMS_SHOWN_MAX: usize = 50;
 /// The batch size for looking up predecessors.
 const LOOKUP_BATCH_SIZE: usize = 1024;
-/// The batch size for reading the log.
-const LOG_BYTES: usize = 4 << 20;
+const LOG_BATCH_BYTES: usize = 4 << 20;
 
-/// Results of the checks.
 #[derive(Default)]
 struct Findings {
     checked: Vec<String>,
@@ -83,7 +81,7 @@ pub(super) fn problems_of(path: &Path) -> Result<Vec<String>, Failure> {
 
 fn check_file(path: &Path, findings: &mut Findings) -> Result<(), Failure> {
     match digest::check(path)? {
-        DigestCheck::Match => findings.checked.push("digest: right".to_owned()),
+        DigestCheck::Match => findings.checked.push("digest: ok".to_owned()),
         DigestCheck::Absent => {
             findings.checked.push("digest: none (a database, not a snapshot)".to_owned())
         }
@@ -92,7 +90,7 @@ fn check_file(path: &Path, findings: &mut Findings) -> Result<(), Failure> {
     let status = status::read(path)?;
     findings
         .checked
-        .push(format!("pages: {} bytes in order; hash {:x}", status.total_bytes, status.hash));
+        .push(format!("pages: {} bytes, consistent; hash {:x}", status.total_bytes, status.hash));
     let file = BoltFile::open(path)?;
     let mut records = 0u64;
     records::scan(&file, &mut |at, tombstone, value| {
@@ -143,7 +141,7 @@ fn check_log(directory: &OpenDirectory, findings: &mut Findings) -> Result<(), F
     let first = next;
     let mut term = state.purged.map_or(0, |purged| purged.term);
     while next < end {
-        let entries = directory.log.read(next, end, LOG_BYTES)?;
+        let entries = directory.log.read(next, end, LOG_BATCH_BYTES)?;
         for entry in &entries {
             if entry.term < term {
                 findings.problem(format!(
@@ -198,7 +196,7 @@ fn check_history(directory: &OpenDirectory, findings: &mut Findings) -> Result<(
     let mut pending: Vec<(Revision, Revision)> = Vec::new();
     let end = Revision::new(i64::MAX, i64::MAX);
     let mut outcome = Ok(());
-    let look_up = |pending: &mut Vec<(Revision, Revision)>, findings: &mut Findings| {
+    let check_predecessors = |pending: &mut Vec<(Revision, Revision)>, findings: &mut Findings| {
         let predecessors: Vec<Revision> = pending.iter().map(|(_, previous)| *previous).collect();
         let found = engine.multi_get_revisions(&predecessors)?;
         for ((at, previous), found) in pending.drain(..).zip(found) {
@@ -223,7 +221,7 @@ fn check_history(directory: &OpenDirectory, findings: &mut Findings) -> Result<(
             pending.push((at, record.previous));
         }
         if pending.len() == LOOKUP_BATCH_SIZE {
-            outcome = look_up(&mut pending, findings);
+            outcome = check_predecessors(&mut pending, findings);
         }
         match outcome {
             Ok(()) => ControlFlow::Continue(()),
@@ -231,7 +229,7 @@ fn check_history(directory: &OpenDirectory, findings: &mut Findings) -> Result<(
         }
     })?;
     outcome?;
-    look_up(&mut pending, findings)?;
+    check_predecessors(&mut pending, findings)?;
     findings.checked.push(format!(
         "history: {records} records up to revision {}, compacted to {compacted}",
         directory.reader.revision()

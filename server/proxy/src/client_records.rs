@@ -11,7 +11,7 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The parameters of an SRV lookup.
 #[derive(Clone, Copy, Debug)]
-pub struct ClientRecords<'a> {
+pub struct SrvDiscovery<'a> {
     /// The domain. Empty disables the lookup.
     pub domain: &'a str,
     /// An optional suffix for the service name.
@@ -22,11 +22,11 @@ pub struct ClientRecords<'a> {
     pub ca_file: &'a str,
 }
 
-impl ClientRecords<'_> {
+impl SrvDiscovery<'_> {
     /// Returns the discovered URLs. Empty if there is no domain or no endpoint presents a valid certificate.
     ///
     /// # Errors
-    /// If the domain has no SRV records.
+    /// A [`DnsError`] if the lookup fails or finds no records. Treat it as fatal.
     pub async fn find(&self) -> Result<Vec<String>, DnsError> {
         if self.domain.is_empty() {
             return Ok(Vec::new());
@@ -82,7 +82,7 @@ impl ClientRecords<'_> {
         let dialled = async {
             let tls = ClientTls::open(&settings)
                 .map_err(|error| error.to_string())?
-                .expecting(Some(self.domain.to_owned()));
+                .with_server_name(Some(self.domain.to_owned()));
             let handshake = async {
                 let stream = dial::connect_to(address).await?;
                 tls.connect(Box::new(stream), self.domain).await

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use clap::{Parser, Subcommand};
-use metastore_network::Callers;
+use metastore_network::ListenerKind;
 use metastore_network::dial;
 use metastore_network::sockets::ACCEPT_RETRY_INTERVAL;
 use metastore_proto::{format_duration, parse_duration};
@@ -19,7 +19,7 @@ use metastore_telemetry::log::LogOptions;
 use metastore_telemetry::{init_daemon, log};
 use tokio::net::{TcpListener, TcpStream, lookup_host};
 
-use crate::client_records::ClientRecords;
+use crate::client_records::SrvDiscovery;
 use crate::command_line;
 
 /// The name of the subcommand.
@@ -86,7 +86,7 @@ fn start(options: Options) -> io::Result<()> {
 }
 
 async fn serve(options: Options) -> io::Result<()> {
-    let discovered = ClientRecords {
+    let discovered = SrvDiscovery {
         domain: &options.discovery_srv,
         name: &options.discovery_srv_name,
         accepts_insecure: options.insecure_discovery,
@@ -116,7 +116,7 @@ async fn serve(options: Options) -> io::Result<()> {
     tokio::spawn(Arc::clone(&gateway).reactivate_endpoints());
     loop {
         // Each client needs two file descriptors.
-        Callers::Clients.wait_for_capacity(&listener).await;
+        ListenerKind::Clients.wait_for_capacity(&listener).await;
         match listener.accept().await {
             Ok((client, _)) => {
                 tokio::spawn(Arc::clone(&gateway).serve(client));

@@ -207,7 +207,7 @@ func (l *largeCluster) run() {
 			})
 		},
 		l.compactPeriodically,
-		l.disturb,
+		l.injectEvents,
 		func() { memory, disk, cores = l.sample() },
 	}
 	l.parallel(len(tasks), len(tasks), func(i int) { tasks[i]() })
@@ -217,7 +217,7 @@ func (l *largeCluster) run() {
 		}
 		return nil, nil
 	})
-	l.judge(memory, disk, cores)
+	l.printResult(memory, disk, cores)
 }
 
 func (l *largeCluster) startWatches() {
@@ -255,8 +255,8 @@ func (l *largeCluster) compactPeriodically() {
 	}
 }
 
-// disturb lists all Pods. Unless there is only one member, it also kills the leader and replaces a follower.
-func (l *largeCluster) disturb() {
+// injectEvents lists all Pods. Unless there is only one member, it also kills the leader and replaces a follower.
+func (l *largeCluster) injectEvents() {
 	l.at(1.3)
 	log.Printf("listed %d Pods", l.list(podKeys, 500, l.revision()))
 	if len(l.members) == 1 {
@@ -303,7 +303,7 @@ func (l *largeCluster) sample() (memory, disk, cores []float64) {
 	for i := range intervals * samplesPerInterval {
 		start, before := time.Now(), l.cpuTime()
 		peak := 0.0
-		l.meanwhile(100*time.Millisecond, func() { peak = max(peak, l.memoryBytes()) }, func() { l.at(float64(i+1) / samplesPerInterval) })
+		l.withBackground(100*time.Millisecond, func() { peak = max(peak, l.memoryBytes()) }, func() { l.at(float64(i+1) / samplesPerInterval) })
 		cores = append(cores, max(0, float64(l.cpuTime()-before)/float64(time.Since(start))))
 		memory, disk = append(memory, peak/mebibyte), append(disk, l.diskBytes()/mebibyte)
 		p99, slowest := l.latency.sample.drain()
@@ -316,7 +316,7 @@ func (l *largeCluster) sample() (memory, disk, cores []float64) {
 	return memory, disk, cores
 }
 
-func (l *largeCluster) judge(memory, disk, cores []float64) {
+func (l *largeCluster) printResult(memory, disk, cores []float64) {
 	p99, slowest := l.latency.run.drain()
 	lag, lagMax := l.lag.run.drain()
 	levelsOff := func(samples []float64) bool {

@@ -108,12 +108,12 @@ func (c *cluster) wall(measure string, action func()) {
 // peak reports the highest sample during an action.
 func (c *cluster) peak(measure string, sampleBytes func() float64, action func()) {
 	highest := 0.0
-	c.meanwhile(20*time.Millisecond, func() { highest = max(highest, sampleBytes()) }, action)
+	c.withBackground(20*time.Millisecond, func() { highest = max(highest, sampleBytes()) }, action)
 	c.report(row{measure, "MiB"}, highest/mebibyte)
 }
 
-// meanwhile calls background at an interval during an action, and at least once.
-func (c *cluster) meanwhile(interval time.Duration, background, action func()) {
+// withBackground calls background at an interval during an action, and at least once.
+func (c *cluster) withBackground(interval time.Duration, background, action func()) {
 	var done atomic.Bool
 	var group sync.WaitGroup
 	defer group.Wait()

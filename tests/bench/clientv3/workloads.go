@@ -10,7 +10,7 @@ import (
 	"go.etcd.io/etcd/client/v3/concurrency"
 )
 
-// workload runs on a new cluster. Its function says what size counts.
+// workload runs on a new cluster. The unit of size depends on the workload.
 type workload struct {
 	name  string
 	size  int
@@ -256,7 +256,7 @@ func pods(c *cluster, keys int) {
 	c.parallel(keys/10, 32, func(int) { must(c.Put(c.ctx, key("/pods/", rand.IntN(keys)), value(4096))) })
 	pages("pages of 500, after writes to a tenth", 500)
 	c.watch(c.Client, "/unrelated", clientv3.WithPrevKV())
-	c.deleteAll("delete all, beside a watch with prev_kv", "/pods/", keys)
+	c.deleteAll("delete all, with an unrelated prev_kv watch", "/pods/", keys)
 }
 
 func resumeWatches(c *cluster, revisions int) {
@@ -301,7 +301,7 @@ func million(c *cluster, keys int) {
 	c.read("first page of 500", 3, "/million/", min(keys, 500), clientv3.WithLimit(500))
 	c.compact()
 	slowest := time.Duration(0)
-	c.meanwhile(time.Millisecond, func() {
+	c.withBackground(time.Millisecond, func() {
 		start := time.Now()
 		// etcd may time out while it defragments.
 		if _, err := c.Put(c.ctx, "/other", ""); err != nil && c.server.name != "etcd" {

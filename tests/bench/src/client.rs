@@ -20,7 +20,7 @@ const FRAME_PREFIX_BYTES: usize = 5;
 /// Why a call failed.
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
-    /// The server responded with a status other than OK.
+    /// The server responded with a status other than OK. The connection remains usable.
     #[error("status {code}: {message}")]
     Status {
         /// The numeric gRPC status.
@@ -28,13 +28,13 @@ pub enum CallError {
         /// The server's message, still percent-encoded.
         message: String,
     },
-    /// The connection or the stream broke.
+    /// The connection or the stream broke. Reconnect.
     #[error("transport: {0}")]
     Transport(#[from] h2::Error),
-    /// The connection could not be established.
+    /// The connection could not be established. Retry if the server is still starting.
     #[error("connect: {0}")]
     Connect(#[from] std::io::Error),
-    /// The response is missing, too short or malformed.
+    /// The response is missing, too short or malformed. Do not retry.
     #[error("unexpected response: {0}")]
     Unexpected(String),
 }
@@ -51,11 +51,6 @@ impl Endpoint {
         Self { authority: authority.into() }
     }
 
-    /// `host:port` of the endpoint.
-    pub fn authority(&self) -> &str {
-        &self.authority
-    }
-
     /// The URI of a method such as `etcdserverpb.KV/Put`.
     pub fn method(&self, method: &str) -> Uri {
         format!("http://{}/{method}", self.authority)
@@ -67,7 +62,7 @@ impl Endpoint {
     /// dropped.
     ///
     /// # Errors
-    /// If connecting or the handshake fails. The server may not be ready yet, so the caller may retry.
+    /// [`CallError::Connect`] or [`CallError::Transport`].
     pub async fn connect(&self) -> Result<Connection, CallError> {
         let stream = TcpStream::connect(&self.authority).await?;
         stream.set_nodelay(true)?;
@@ -104,7 +99,7 @@ impl Connection {
     /// Makes a unary call with a framed body (see [`frame`]). Returns the response without its prefix.
     ///
     /// # Errors
-    /// A status other than OK, or a broken connection.
+    /// [`CallError::Status`], [`CallError::Transport`] or [`CallError::Unexpected`].
     pub async fn call(&mut self, method: &Uri, body: Bytes) -> Result<Bytes, CallError> {
         let (response, mut request_stream) = self.open(method).await?;
         request_stream.send_data(body, true)?;
@@ -142,7 +137,7 @@ impl Connection {
     /// Makes a server-streaming call. Returns the total number of bytes received.
     ///
     /// # Errors
-    /// A status other than OK, or a broken connection.
+    /// [`CallError::Status`], [`CallError::Transport`] or [`CallError::Unexpected`].
     pub async fn call_for_stream(&mut self, method: &Uri, body: Bytes) -> Result<usize, CallError> {
         let (response, mut request_stream) = self.open(method).await?;
         request_stream.send_data(body, true)?;
@@ -164,7 +159,7 @@ impl Connection {
     /// Makes a unary call with encoding and decoding. Meant for setup, not for load.
     ///
     /// # Errors
-    /// A status other than OK, a broken connection, or a malformed response.
+    /// [`CallError::Status`], [`CallError::Transport`] or [`CallError::Unexpected`].
     pub async fn unary<Response: Message + Default>(
         &mut self,
         method: &str,
@@ -179,7 +174,7 @@ impl Connection {
     /// message.
     ///
     /// # Errors
-    /// A broken connection.
+    /// [`CallError::Status`] or [`CallError::Transport`].
     pub async fn stream(&mut self, method: &str, first: Bytes) -> Result<BidiStream, CallError> {
         let method = self.endpoint.method(method);
         let (response, mut sender) = self.open(&method).await?;
@@ -220,7 +215,7 @@ impl BidiStream {
     /// Queues a framed message.
     ///
     /// # Errors
-    /// A broken connection.
+    /// [`CallError::Transport`].
     pub fn send(&mut self, body: Bytes) -> Result<(), CallError> {
         Ok(self.sender.send_data(body, false)?)
     }
@@ -229,7 +224,7 @@ impl BidiStream {
     /// end of the stream.
     ///
     /// # Errors
-    /// A broken connection, or the status with which the server ended the stream.
+    /// [`CallError::Status`], [`CallError::Transport`] or [`CallError::Unexpected`]. The stream is then closed.
     pub async fn receive(&mut self, mut visit: impl FnMut(&[u8])) -> Result<bool, CallError> {
         let Some(chunk) = self.receiver.data().await else {
             if let Some(trailers) = self.receiver.trailers().await? {

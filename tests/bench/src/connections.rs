@@ -52,7 +52,7 @@ struct Totals {
 /// Measures a single-member cluster.
 ///
 /// # Errors
-/// If the server fails, or the clients time out.
+/// [`ServerError`] if the server fails, or the clients time out.
 pub async fn idle(cluster: &mut Cluster) -> Result<IdleResults, ServerError> {
     let mut files = getrlimit(Resource::Nofile);
     files.current = files.maximum;
@@ -64,7 +64,7 @@ pub async fn idle(cluster: &mut Cluster) -> Result<IdleResults, ServerError> {
     for _ in 0..CONNECTIONS {
         clients.spawn(client(endpoint.clone(), Arc::clone(&totals)));
     }
-    until(&totals.watches, CONNECTIONS * WATCHES).await?;
+    wait_for_count(&totals.watches, CONNECTIONS * WATCHES).await?;
     let connection_bytes = (cluster.resident_bytes().0 - before) as f64 / CONNECTIONS as f64;
 
     let pids = cluster.pids();
@@ -77,18 +77,18 @@ pub async fn idle(cluster: &mut Cluster) -> Result<IdleResults, ServerError> {
     let put = PutRequest { key: "watched".into(), ..PutRequest::default() };
     let started = Instant::now();
     let _: PutResponse = writer.unary("etcdserverpb.KV/Put", &put).await?;
-    until(&totals.events, CONNECTIONS * WATCHES).await?;
+    wait_for_count(&totals.events, CONNECTIONS * WATCHES).await?;
     let event = started.elapsed();
 
     cluster.stop(Signal::KILL).await?;
-    until(&totals.watches, 0).await?;
+    wait_for_count(&totals.watches, 0).await?;
     let started = Instant::now();
     cluster.restart().await?;
-    until(&totals.watches, CONNECTIONS * WATCHES).await?;
+    wait_for_count(&totals.watches, CONNECTIONS * WATCHES).await?;
     Ok(IdleResults { connection_bytes, idle_cpu, event, reconnect: started.elapsed() })
 }
 
-async fn until(count: &AtomicUsize, expected: usize) -> Result<(), CallError> {
+async fn wait_for_count(count: &AtomicUsize, expected: usize) -> Result<(), CallError> {
     let reached = async {
         while count.load(Relaxed) != expected {
             sleep(POLL_INTERVAL).await;

@@ -38,7 +38,7 @@ const JOIN: MaintenanceRows = MaintenanceRows {
 /// Measures a cluster that starts with one member.
 ///
 /// # Errors
-/// If a member fails or times out.
+/// [`ServerError`] if a member fails or times out.
 pub async fn measure(
     plan: &Plan,
     cluster: &mut Cluster,

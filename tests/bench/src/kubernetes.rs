@@ -35,7 +35,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// waits until its watch has reached it.
 ///
 /// # Errors
-/// If a call fails.
+/// The first [`CallError`]. Abort the measurement.
 pub async fn consistent_list(endpoint: &str) -> Result<Duration, CallError> {
     let mut api_server = Endpoint::new(endpoint).connect().await?;
     let mut writer = Endpoint::new(endpoint).connect().await?;
@@ -85,7 +85,7 @@ pub async fn consistent_list(endpoint: &str) -> Result<Duration, CallError> {
 /// Runs a few puts against many watches.
 ///
 /// # Errors
-/// If a watch cannot be opened.
+/// [`CallError`] if a connection or a watch cannot be opened. Abort the measurement.
 pub async fn quiet(options: &LoadOptions) -> Result<LoadReport, CallError> {
     let keys = &options.keys;
     let keys_per_watch = keys.keys / QUIET_WATCHES;
@@ -118,7 +118,7 @@ pub async fn quiet(options: &LoadOptions) -> Result<LoadReport, CallError> {
 /// Kills the leader and returns the time until another member accepts a write.
 ///
 /// # Errors
-/// If the cluster is not healthy to begin with.
+/// [`ServerError`] if the cluster is not healthy to begin with.
 pub async fn failover(cluster: &mut Cluster) -> Result<Duration, ServerError> {
     let endpoints = cluster.endpoints().await?;
     let mut survivor = Endpoint::new(&endpoints[1]).connect().await?;

@@ -16,6 +16,7 @@
 //! difference between them. Requests are patched copies of a prepared body, and responses are only decoded as far as
 //! the next request needs.
 
+mod chart;
 pub mod client;
 pub mod connections;
 mod huge;
@@ -23,7 +24,6 @@ pub mod kubernetes;
 pub mod load;
 pub mod measure;
 mod memory_limit;
-mod picture;
 pub mod report;
 pub mod rows;
 pub mod servers;

@@ -14,7 +14,7 @@ impl MemoryLimit {
     /// Creates a cgroup that is unique to this run.
     ///
     /// # Errors
-    /// If the cgroup cannot be created, which requires root.
+    /// An I/O error if the cgroup cannot be created. Run as root.
     pub fn new(name: &str, bytes: u64) -> Result<Self, Error> {
         let groups = Path::new(CGROUP_ROOT);
         // cgroup v1 has a separate hierarchy for memory.
@@ -34,7 +34,7 @@ impl MemoryLimit {
     /// Moves a process into the cgroup.
     ///
     /// # Errors
-    /// If the process has exited.
+    /// An I/O error if the process has exited. Abort the measurement.
     pub fn add(&self, pid: u32) -> Result<(), Error> {
         fs::write(self.0.join("cgroup.procs"), pid.to_string())
     }

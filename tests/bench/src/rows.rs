@@ -165,7 +165,7 @@ pub fn requirements(group: Group, row: &str) -> Vec<Requirement> {
         "quiet" => vec![at_most(Cpu, 0.4)],
         "failover" => vec![at_most(Absolute, 100.0)],
         "connection-memory" => vec![at_most(Absolute, 24.0)],
-        "connection-rest" => vec![at_most(Absolute, 1.0)],
+        "connection-idle-cpu" => vec![at_most(Absolute, 1.0)],
         "connection-event" => vec![at_most(Absolute, 200.0)],
         "connection-restart" => vec![at_most(Absolute, 10.0)],
         "watch" | "keep-alive-64" | "keep-alive-256" => vec![at_least(Rate, 1.2)],
@@ -263,7 +263,7 @@ const KUBERNETES_ROWS: &[(&str, &str)] = &[
 /// The rows of the group with many connections, with their titles.
 const CONNECTION_ROWS: &[(&str, &str)] = &[
     ("connection-memory", "memory per connection"),
-    ("connection-rest", "idle CPU usage"),
+    ("connection-idle-cpu", "idle CPU usage"),
     ("connection-event", "from a put until all watches have it"),
     ("connection-restart", "from a restart after `kill -9` until all are watching"),
 ];
@@ -399,7 +399,7 @@ impl Plan {
 /// nothing.
 ///
 /// # Errors
-/// If the cluster cannot be started or prepared.
+/// [`ServerError`] if the cluster cannot be started or prepared. Other groups can still be measured.
 pub async fn measure_group(
     plan: &Plan,
     group: Group,
@@ -424,7 +424,7 @@ pub async fn measure_group(
             let event = idle.event.as_secs_f64() * 1e3;
             for (row, value, unit) in [
                 ("connection-memory", idle.connection_bytes / 1024.0, "KiB"),
-                ("connection-rest", idle.idle_cpu * 100.0, "%"),
+                ("connection-idle-cpu", idle.idle_cpu * 100.0, "%"),
                 ("connection-event", event, "ms"),
                 ("connection-restart", idle.reconnect.as_secs_f64(), "s"),
             ] {

@@ -42,7 +42,7 @@ const QUOTA_BYTES: u64 = 64 << 30;
 /// How much of a server's log to include in an error.
 const LOG_TAIL_BYTES: usize = 2000;
 
-/// Why a server could not be used.
+/// Why a server could not be used. All variants are fatal to the measurement: drop the cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
     /// Starting a process or creating a file failed.
@@ -95,7 +95,7 @@ impl Cluster {
     /// Starts `size` empty members below `directory`, and waits until each serves a linearizable read.
     ///
     /// # Errors
-    /// If a member exits or is not ready in time.
+    /// [`ServerError::Io`] if a member cannot be spawned, [`ServerError::NotReady`] if it exits or times out.
     pub async fn start(
         server: &Server,
         directory: &Path,
@@ -118,7 +118,7 @@ impl Cluster {
     /// `host:port` of the members, the leader first.
     ///
     /// # Errors
-    /// If a member does not respond.
+    /// [`ServerError::Call`] if a member does not respond.
     pub async fn endpoints(&self) -> Result<Vec<String>, ServerError> {
         let mut endpoints = Vec::new();
         for member in &self.members {
@@ -152,7 +152,7 @@ impl Cluster {
     /// Resets the peak resident memory.
     ///
     /// # Errors
-    /// If a member has exited.
+    /// An I/O error if a member has exited. Abort the measurement.
     pub fn reset_peak(&self) -> Result<(), std::io::Error> {
         // Writing 5 resets `VmHWM`.
         let reset = |pid| fs::write(format!("/proc/{pid}/clear_refs"), "5");
@@ -167,7 +167,7 @@ impl Cluster {
     /// Signals all members and waits until they exit.
     ///
     /// # Errors
-    /// If a member does not exit in time.
+    /// [`ServerError::Io`] if the signal cannot be sent, [`ServerError::NotReady`] if a member does not exit in time.
     pub async fn stop(&mut self, signal: Signal) -> Result<(), ServerError> {
         for member in &self.members {
             let id = member.process.as_ref().and_then(Child::id);
@@ -188,7 +188,7 @@ impl Cluster {
     /// Kills the member that serves clients at this `host:port`.
     ///
     /// # Errors
-    /// If the signal cannot be sent.
+    /// [`ServerError::Io`] if the signal cannot be sent.
     pub fn kill(&mut self, endpoint: &str) -> Result<(), ServerError> {
         let mut members = self.members.iter_mut();
         let member = members.find(|member| member.client == endpoint);
@@ -201,7 +201,7 @@ impl Cluster {
     /// Restarts the stopped members. Returns the time until all of them serve a linearizable read.
     ///
     /// # Errors
-    /// If a member exits or is not ready in time.
+    /// [`ServerError::Io`] if a member cannot be spawned, [`ServerError::NotReady`] if it exits or times out.
     pub async fn restart(&mut self) -> Result<Duration, ServerError> {
         let started = Instant::now();
         self.spawn_all("existing")?;
@@ -212,7 +212,7 @@ impl Cluster {
     /// Adds and starts a learner, and promotes it once it has caught up. Returns when it serves a linearizable read.
     ///
     /// # Errors
-    /// If it does not catch up in time.
+    /// [`ServerError`] if it does not start or catch up in time.
     pub async fn join(&mut self) -> Result<(), ServerError> {
         let endpoint = Endpoint::new(self.endpoints().await?.remove(0));
         let mut leader = endpoint.connect().await?;

@@ -21,21 +21,21 @@ def member(name):
     })
 
 
-def expect(what, value, wanted):
-    assert value == wanted, f'{what}: {value!r} instead of {wanted!r}'
+def expect(what, value, expected):
+    assert value == expected, f'{what}: {value!r} instead of {expected!r}'
 
 
-def expect_soon(what, look, wanted):
+def eventually(what, poll, expected):
     """Patroni reads from a cache that a watch fills."""
     deadline = time.monotonic() + TIMEOUT
     while True:
         try:
-            value = look()
+            value = poll()
         except AttributeError:
             value = 'nothing'
-        if value == wanted:
+        if value == expected:
             return
-        assert time.monotonic() < deadline, f'{what}: {value!r} instead of {wanted!r}'
+        assert time.monotonic() < deadline, f'{what}: {value!r} instead of {expected!r}'
         time.sleep(0.05)
 
 
@@ -61,41 +61,41 @@ def main():
     expect('b is known', touch(b, 'b'), True)
     expect('a leads', bool(a.attempt_to_acquire_leader()), True)
     expect('b does not lead', bool(b.attempt_to_acquire_leader()), False)
-    expect_soon('identity', lambda: b.get_cluster().initialize, '7')
-    expect_soon('members', lambda: names(b), ['a', 'b'])
-    expect_soon('leader', lambda: leader(b), 'a')
+    eventually('identity', lambda: b.get_cluster().initialize, '7')
+    eventually('members', lambda: names(b), ['a', 'b'])
+    eventually('leader', lambda: leader(b), 'a')
     expect('renewal', bool(a.update_leader(a.get_cluster(), 5, {}, {})), True)
     expect('configuration', bool(a.set_config_value('{"ttl": 4}')), True)
-    expect_soon('configuration seen', lambda: b.get_cluster().config.data, {'ttl': 4})
+    eventually('configuration seen', lambda: b.get_cluster().config.data, {'ttl': 4})
     expect('history', bool(a.set_history_value('[]')), True)
     expect('synchronous state', bool(a.write_sync_state('a', ['b'], 0)), True)
-    expect_soon('synchronous state seen', lambda: a.get_cluster().sync.leader, 'a')
+    eventually('synchronous state seen', lambda: a.get_cluster().sync.leader, 'a')
     version = a.get_cluster().sync.version
     expect('swap', bool(a.write_sync_state('a', [], 0, version=version)), True)
     expect('swap of a stale version', bool(a.write_sync_state('a', ['b'], 0, version=version)), False)
     expect('failover', bool(b.manual_failover('a', 'b')), True)
-    expect_soon('failover seen', lambda: a.get_cluster().failover.candidate, 'b')
+    eventually('failover seen', lambda: a.get_cluster().failover.candidate, 'b')
 
     # b waits for a change, and a releases the leader key.
-    expect_soon('leader', lambda: leader(b), 'a')
+    eventually('leader', lambda: leader(b), 'a')
     timer = threading.Timer(0.5, lambda: a.delete_leader(a.get_cluster().leader, 6))
     timer.start()
     began = time.monotonic()
     b.watch(None, 3 * TIMEOUT)
     assert time.monotonic() - began < TIMEOUT, 'the watch did not wake up'
     timer.join()
-    expect_soon('no leader', lambda: leader(b), None)
+    eventually('no leader', lambda: leader(b), None)
     expect('b leads', bool(b.attempt_to_acquire_leader()), True)
-    expect_soon('new leader', lambda: leader(a), 'b')
+    eventually('new leader', lambda: leader(a), 'b')
 
     # b stops renewing, so its lease and its keys expire.
-    def look():
+    def poll():
         touch(a, 'a')
         return leader(a), names(a)
-    expect_soon('the silent member is gone', look, (None, ['a']))
+    eventually('the silent member is gone', poll, (None, ['a']))
     expect('a leads again', bool(a.attempt_to_acquire_leader()), True)
     expect('end', bool(a.delete_cluster()), True)
-    expect_soon('nothing is left', lambda: a.get_cluster().is_empty(), True)
+    eventually('nothing is left', lambda: a.get_cluster().is_empty(), True)
     print('ok', flush=True)
     # Patroni's watch threads never exit.
     os._exit(0)

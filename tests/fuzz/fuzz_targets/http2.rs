@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, duplex, split};
 use tokio::time::{sleep, timeout};
 
-use crate::http2::{FrameStream, PingCount};
+use crate::http2::{FrameStream, PingEnforcer};
 use crate::protocol::PREFACE;
 
 const HEAD_BYTES: usize = 9;
@@ -142,7 +142,7 @@ async fn compare_with_hyper(frames: &[u8], chunks: [usize; 4]) {
 /// complete frames followed by a GOAWAY.
 async fn serve_slow_client(frames: &[u8], chunks: [usize; 4], body_bytes: usize) {
     let (client, socket) = duplex(chunks[0]);
-    let pings = PingCount::new(Duration::from_secs(3600));
+    let pings = PingEnforcer::new(Duration::from_secs(3600));
     let _open_request = pings.open_requests().upgrade();
     let stream = FrameStream::new(socket, Some(pings));
     let server = stream.clone().serve(hyper(stream, Requests::default(), body_bytes));

@@ -43,16 +43,14 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
             Some(purged) => purged.index + 1,
             None => u64::from(log.read(0, 1, 1).is_err()),
         };
-        if from <= last.index {
-            let mut next = from;
-            while next <= last.index {
-                let entries =
-                    log.read(next, last.index + 1, 1 << 20).expect("existing entries are readable");
-                assert!(!entries.is_empty());
-                for entry in entries {
-                    assert_eq!(entry.index, next);
-                    next += 1;
-                }
+        let mut next = from;
+        while next <= last.index {
+            let entries =
+                log.read(next, last.index + 1, 1 << 20).expect("existing entries are readable");
+            assert!(!entries.is_empty());
+            for entry in entries {
+                assert_eq!(entry.index, next);
+                next += 1;
             }
         }
     }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use libfuzzer_sys::{fuzz_mutator, fuzz_target, fuzzer_mutate};
-use metastore_certificates::{Authorities, Usage};
+use metastore_certificates::{TrustStore, Usage};
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use rustls_pki_types::{CertificateDer, UnixTime};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
@@ -52,7 +52,7 @@ fuzz_target!(|input: &[u8]| {
     };
     let pem = BASE64_STANDARD.encode(&ca.der);
     let pem = format!("-----BEGIN CERTIFICATE-----\n{pem}\n-----END CERTIFICATE-----\n");
-    let Ok(trusted) = Authorities::read(pem.as_bytes()) else {
+    let Ok(trusted) = TrustStore::from_pem(pem.as_bytes()) else {
         return;
     };
     let intermediates: Vec<_> = intermediates.iter().map(|input| input.der.clone()).collect();

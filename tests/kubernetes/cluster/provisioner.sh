@@ -38,7 +38,6 @@ grow() {
     admin patch pvc -n "$1" "$2" --subresource=status --type=merge -p "{\"status\":$change}" || true
 }
 
-# delete_volume VOLUME
 delete_volume() {
   rm -rf "${CLUSTER_DIR:?}/volumes/$1"
   admin delete pv "$1" --wait=false || true

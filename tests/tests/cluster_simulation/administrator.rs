@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use metastore_data_directory::members::Directory;
-use metastore_proto::RequestError;
+use metastore_data_directory::members::MemberList;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::internal::{MemberRecord, membership_command::Change};
+use metastore_proto::{MemberId, RequestError};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom;
@@ -89,7 +89,7 @@ impl Administrator {
         let voters: Vec<u64> = members.voters().map(|member| member.id).collect();
         let learners = members.members.len() - voters.len();
         let any = self.random.random_range(0..members.members.len());
-        let any = *members.members.keys().nth(any).expect("an index in range");
+        let any = members.members.keys().nth(any).expect("an index in range").0;
         match self.random.random_range(0..10) {
             0..4 if self.last_id < MEMBER_ID_MAX - self.plan.final_additions => {
                 let learner = self.random.random_bool(0.5);
@@ -120,7 +120,7 @@ impl Administrator {
             let Some(members) = self.members().await else {
                 continue;
             };
-            if members.members.contains_key(&id) {
+            if members.members.contains_key(&MemberId(id)) {
                 return;
             }
             let newest = members.voters().last().map(|member| member.id);
@@ -143,20 +143,20 @@ impl Administrator {
     }
 
     /// Fetches the member list with a linearizable read.
-    async fn members(&mut self) -> Option<Arc<Directory>> {
+    async fn members(&mut self) -> Option<Arc<MemberList>> {
         let endpoint = self.endpoint();
         let read = invoke(&endpoint, |member| {
             Box::pin(async move {
                 member.replication.linearize().await.ok()?;
-                Some(member.directory.current())
+                Some(member.member_list.current())
             })
         });
         let members = read.await.flatten()?;
-        self.members = members.members.keys().copied().collect();
+        self.members = members.members.keys().map(|id| id.0).collect();
         Some(members)
     }
 
-    async fn add(&mut self, id: u64, members: &Directory, is_learner: bool) {
+    async fn add(&mut self, id: u64, members: &MemberList, is_learner: bool) {
         let record = MemberRecord {
             id,
             is_learner,
@@ -164,7 +164,7 @@ impl Administrator {
             ..MemberRecord::default()
         };
         // Start it regardless: the change may succeed even if the call fails.
-        let joined = members.members.keys().copied().chain([id]).collect();
+        let joined = members.members.keys().map(|id| id.0).chain([id]).collect();
         self.shared.changes.starts.lock().push((id, joined));
         let impossible = [EtcdError::MemberExist, EtcdError::PeerURLExist];
         self.change(Change::Add(record), &impossible).await;
@@ -210,7 +210,7 @@ impl Administrator {
         let endpoint = self.endpoint();
         let leader =
             invoke(&endpoint, |member| Box::pin(async move { member.replication.leader() }));
-        leader.await.flatten()
+        leader.await.flatten().map(|id| id.0)
     }
 
     async fn move_leader(&mut self, to: u64) {
@@ -219,7 +219,7 @@ impl Administrator {
         };
         let moved = invoke(&self.shared.endpoints[leader as usize - 1], move |member| {
             Box::pin(async move {
-                member.replication.consensus.transfer_leader(to, TRANSFER_TIMEOUT).await
+                member.replication.consensus.transfer_leader(MemberId(to), TRANSFER_TIMEOUT).await
             })
         });
         // The transfer may fail: the target may be a learner, or down.

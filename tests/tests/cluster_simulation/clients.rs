@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use metastore_keyspace::Proposal;
 use metastore_keyspace::auth::Credentials;
+use metastore_keyspace::{Keyspace, Proposal};
 use metastore_member::Member as Server;
 use metastore_proto::RequestError;
 use metastore_proto::etcdserverpb as pb;
 use metastore_proto::mvccpb::Event;
 use metastore_proto::mvccpb::event::EventType;
 use metastore_tests::history::{Action, Change, RecordedOp, Value, WatchBatch, WatchRecord};
-use metastore_watch::{Stream, WatchOutput};
+use metastore_watch::WatchOutput;
 use parking_lot::Mutex;
 use pb::request_op::Request as Op;
 use rand::rngs::StdRng;
@@ -211,14 +211,14 @@ pub(crate) async fn client(shared: Arc<Shared>, id: u32, seed: u64) {
         Client { shared, id, random, mod_revisions: HashMap::new(), last_endpoint: None };
     while !client.shared.stop.load(Ordering::Relaxed) {
         client.shared.wait_until_resumed().await;
-        client.operate().await;
+        client.run_operation().await;
         let pause = client.random.random_range(1..=DELAY_MAX);
         tokio::time::sleep(Duration::from_millis(pause)).await;
     }
 }
 
 impl Client {
-    async fn operate(&mut self) {
+    async fn run_operation(&mut self) {
         let key = format!("key{}", self.random.random_range(0..KEYS));
         let call = self.shared.timestamp();
         let action = match self.random.random_range(0..10) {
@@ -350,9 +350,13 @@ pub(crate) async fn watch_member(
     duration: Duration,
 ) -> i64 {
     let (sender, mut responses) = mpsc::unbounded_channel();
+    let guard = shared.clone();
     let request: Request = Box::new(move |member| {
-        let stream = member.keyspace.hub().open_stream();
-        Box::pin(watch(stream, next, sender))
+        Box::pin(async move {
+            // The simulation waits for all references, so a stalled watch fails it.
+            let _guard = guard;
+            watch(&member.keyspace, next, sender).await;
+        })
     });
     let endpoint = shared.endpoints[member as usize - 1].lock().clone();
     if endpoint.is_none_or(|endpoint| endpoint.send(request).is_err()) {
@@ -384,12 +388,14 @@ pub(crate) async fn watch_member(
     next
 }
 
-/// Watches all keys with previous values, and sends every response.
+/// Watches all keys with previous values, and sends every response. After the client has left, the watch must still
+/// catch up with the store.
 async fn watch(
-    mut stream: Stream,
+    keyspace: &Keyspace,
     start_revision: i64,
     sender: mpsc::UnboundedSender<WatchOutput>,
 ) {
+    let mut stream = keyspace.hub().open_stream();
     stream.create(&pb::WatchCreateRequest {
         key: Bytes::from_static(b"\0"),
         range_end: Bytes::from_static(b"\0"),
@@ -397,15 +403,18 @@ async fn watch(
         prev_kv: true,
         ..Default::default()
     });
-    loop {
+    // Revision 1 has no event.
+    let mut delivered = (start_revision - 1).max(1);
+    let mut target = None;
+    while target.is_none_or(|target| delivered < target) {
         tokio::select! {
             biased;
-            () = sender.closed() => return,
-            next = std::future::poll_fn(|context| stream.poll_next(context)) => {
-                let sent = next.map(|output| sender.send(output));
-                if !matches!(sent, Some(Ok(()))) {
-                    return;
-                }
+            () = sender.closed(), if target.is_none() => target = Some(keyspace.reader().revision()),
+            output = std::future::poll_fn(|context| stream.poll_next(context)) => {
+                let Some(output) = output else { return };
+                let events = output.to_response(0, 0, 0).events;
+                delivered = events.last().map_or(delivered, |event| change(event).revision);
+                let _ = sender.send(output);
             }
         }
     }

@@ -53,7 +53,7 @@ fn files_recursive(directory: &Path) -> Vec<PathBuf> {
 }
 
 /// Flips a bit in every file with this name. How many exist depends on the timing of background removals.
-fn flip(directory: &Path, name: &str, salt: usize) {
+fn flip_bit(directory: &Path, name: &str, salt: usize) {
     for path in files_recursive(directory).into_iter().filter(|path| path.ends_with(name)) {
         // Skip the snapshot's version, or the member would stop and ask for an upgrade.
         let skipped = if name.ends_with(".snapshot") { 8 } else { 0 };
@@ -110,7 +110,7 @@ impl Member {
             Damage::NewestSegmentDeleted => self.remove_log_files(std::slice::from_ref(newest)),
             Damage::LogDeleted => self.remove_log_files(&self.log_files()),
             Damage::Store => {
-                flip(&member.join("snapshot"), "memory-engine.snapshot", salt);
+                flip_bit(&member.join("snapshot"), "memory-engine.snapshot", salt);
                 for file in files_recursive(&member.join("store")) {
                     if file.file_name().unwrap().to_string_lossy().starts_with("MANIFEST") {
                         fs::remove_file(file).unwrap();
@@ -123,9 +123,9 @@ impl Member {
                 }
             }
             Damage::Metadata => {
-                flip(&member.join("snapshot"), "COMPLETE", salt);
-                flip(&member, ["health.json", "health.json.copy"][salt % 2], salt);
-                flip(&member, ["store/CURRENT", "store/CURRENT.copy"][salt % 2], salt);
+                flip_bit(&member.join("snapshot"), "COMPLETE", salt);
+                flip_bit(&member, ["health.json", "health.json.copy"][salt % 2], salt);
+                flip_bit(&member, ["store/CURRENT", "store/CURRENT.copy"][salt % 2], salt);
             }
         }
         self.store.mark_synced().unwrap();
@@ -237,7 +237,7 @@ pub(crate) fn loss_of_one_of_two_copies(
         // Only the leader can detect that a data directory is stale.
         simulation.member(victim).restore(backup);
         simulation.handle_event(Event::Start { member: victim });
-        simulation.step_until("the old copy is detected", |sim| {
+        simulation.step_until("the stale data directory is detected", |sim| {
             sim.members[&victim].health.problem().is_some()
         })?;
         simulation.member(leader).crash(Crash::Killed);
@@ -259,7 +259,7 @@ pub(crate) fn loss_with_any_damage(seed: u64, choice: u64) -> Result<String, Str
 }
 
 /// The leader's snapshot is corrupted before a follower needs it.
-pub(crate) fn corrupt_snapshot_of_the_leader(seed: u64) -> Result<String, String> {
+pub(crate) fn corrupt_leader_snapshot(seed: u64) -> Result<String, String> {
     let mut simulation =
         Simulation::new(seed, Plan { conditions: Some(Conditions::IDEAL), ..SLOW_DISKS });
     let leader = simulation.wait_for_leader()?;
@@ -267,7 +267,7 @@ pub(crate) fn corrupt_snapshot_of_the_leader(seed: u64) -> Result<String, String
     simulation.member(lagging).crash(Crash::Killed);
     simulation.purge_log(leader)?;
     let snapshots = simulation.members[&leader].store.directory().join("member/snapshot");
-    flip(&snapshots, "memory-engine.snapshot", simulation.random.random::<u32>() as usize);
+    flip_bit(&snapshots, "memory-engine.snapshot", simulation.random.random::<u32>() as usize);
     simulation.handle_event(Event::Start { member: lagging });
     simulation.step_for(SETTLING_TICKS)?;
     simulation.stop_and_check()

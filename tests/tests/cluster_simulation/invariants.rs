@@ -1,4 +1,4 @@
-//! Raft's cross-member safety properties, checked at the moment they could break.
+//! Raft's cross-member safety properties, checked on every event that could violate them.
 //!
 //! Clients only notice a violation if further faults hit within milliseconds. These checks do not depend on such luck.
 
@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use metastore_consensus::state_machine::{CommittedEntry, EntryPayload};
+use metastore_proto::MemberId;
 use parking_lot::Mutex;
 
 use crate::replay;
@@ -49,14 +50,14 @@ impl Invariants {
     }
 
     /// Election safety: a term has one leader, and a quorum will remember that term after a power failure.
-    pub(crate) fn leads(&self, member: u64, term: u64, voters: &BTreeSet<u64>) {
+    pub(crate) fn leader_elected(&self, member: u64, term: u64, voters: &BTreeSet<MemberId>) {
         if let Some(first) = self.leaders.lock().insert(term, member) {
             assert_eq!(first, member, "term {term} has two leaders");
             return;
         }
         replay::record(("leader", member, term));
         let terms = self.written_terms.lock();
-        let durable = voters.iter().filter(|voter| terms.get(voter) >= Some(&term)).count();
+        let durable = voters.iter().filter(|voter| terms.get(&voter.0) >= Some(&term)).count();
         assert!(
             2 * durable > voters.len(),
             "member {member} leads term {term}, but only {durable} of {voters:?} have written a vote in it"
@@ -64,7 +65,7 @@ impl Invariants {
     }
 
     /// State machine safety: all members apply the same entry at an index, also after a restart.
-    pub(crate) fn applies(&self, member: u64, entry: &CommittedEntry) {
+    pub(crate) fn entry_applied(&self, member: u64, entry: &CommittedEntry) {
         let (term, index) = (entry.position.term, entry.position.index);
         replay::record(("apply", member, term, index));
         let command = match &entry.payload {

@@ -13,8 +13,7 @@ use rand::{Rng, SeedableRng};
 
 use crate::clients::{Shared, invoke, root};
 
-/// In seconds.
-const TTL_MAX: i64 = 3;
+const TTL_SECONDS_MAX: i64 = 3;
 const RENEWALS_MAX: u32 = 20;
 /// Maximum delay between renewals, in milliseconds.
 const RENEW_DELAY_MAX: u64 = 600;
@@ -102,7 +101,7 @@ pub(crate) async fn lease_client(shared: Arc<Shared>, number: u32, seed: u64) {
 }
 
 async fn grant(shared: &Shared, random: &mut StdRng, id: i64) -> bool {
-    let ttl = random.random_range(1..=TTL_MAX);
+    let ttl = random.random_range(1..=TTL_SECONDS_MAX);
     let request = LeaseGrantRequest { id, ttl };
     let requested_at = shared.lease_expiries.now();
     let endpoint = shared.random_endpoint(random);

@@ -5,7 +5,7 @@
 //! histories must be linearizable, their watches complete, and their leases must not expire early.
 //!
 //! Members run the server's real code. Disks, network and clocks are simulated, and clients call a member where gRPC
-//! would. Each member has its own runtime, so that it can be killed or paused at any moment.
+//! would. Each member has its own runtime, so that it can be killed or paused at any time.
 //!
 //! Logs are purged early, so that new and lagging members need snapshots. Those members are then made leader, so that
 //! they have to forward the snapshot they received.
@@ -24,9 +24,9 @@ use std::time::{Duration, Instant};
 use futures::future::BoxFuture;
 use metastore_consensus::ConsensusStatus;
 use metastore_member::Member as Server;
-use metastore_proto::etcdserverpb as pb;
 use metastore_proto::internal::MemberRecord;
 use metastore_proto::internal::membership_command::Change as MemberChange;
+use metastore_proto::{MemberId, etcdserverpb as pb};
 use metastore_tests::history::{Action, Change, History};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -74,9 +74,9 @@ const REGRESSION_SEEDS: &[u64] = &[
     // A leader stopped when its log was purged under the stream to a follower that had lost its own.
     731_000_974,
     731_001_295,
-    // False positive: after a failed leadership transfer, all clients were waiting for a frozen member.
+    // False positive: after a failed leadership transfer, all clients were waiting for a paused member.
     842_000_553,
-    // A false alarm: a write that was sent to a joining member counted toward the latency of the steady state.
+    // False positive: a write that was sent to a joining member counted toward the latency of the steady state.
     953_000_742,
 ];
 /// How long `make simulate` runs by default.
@@ -114,7 +114,7 @@ const SNAPSHOT_WATCH_DURATION: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug)]
 enum Event {
     NextFault,
-    Repair { from: u64, to: u64, reset: bool },
+    HealPartition { from: u64, to: u64, reset: bool },
     Crash { member: u64, kind: Crash },
     Start { member: u64 },
     FastDisk { member: u64 },
@@ -125,7 +125,6 @@ enum Event {
 /// Options of a simulation.
 #[derive(Clone, Copy)]
 pub(crate) struct Plan {
-    /// The number of initial members.
     pub(crate) initial_members: u64,
     /// Whether there are random faults.
     pub(crate) has_faults: bool,
@@ -187,7 +186,7 @@ struct Simulation {
     upgrades: u64,
     /// Members whose storage may be corrupted, listed once per remaining injection.
     victims: Vec<u64>,
-    /// Faults and repairs so far.
+    /// Faults injected or healed so far.
     faults: u64,
 }
 
@@ -377,6 +376,7 @@ impl Simulation {
     /// Requests a leadership transfer on every running member. Only the leader acts on it.
     fn transfer_leadership(&mut self, to: u64) {
         self.record(format!("transfer the leadership to {to}"));
+        let to = MemberId(to);
         for id in self.running() {
             drop(self.spawn_on(id, move |member| {
                 let consensus = member.replication.consensus.clone();
@@ -425,9 +425,9 @@ impl Simulation {
                     self.schedule(100, 900, Event::NextFault);
                 }
             }
-            Event::Repair { from, to, reset } => {
-                self.record(format!("repair {from} -> {to}, reset: {reset}"));
-                self.network.repair(from, to, reset);
+            Event::HealPartition { from, to, reset } => {
+                self.record(format!("heal {from} -> {to}, reset: {reset}"));
+                self.network.heal(from, to, reset);
             }
             Event::Crash { member, .. } if !self.members[&member].is_up() => {}
             Event::Crash { member, kind } => {
@@ -536,7 +536,7 @@ impl Simulation {
         let reset = self.random.random_bool(0.5);
         for (from, to) in pairs {
             self.network.cut(from, to);
-            self.schedule(duration, duration, Event::Repair { from, to, reset });
+            self.schedule(duration, duration, Event::HealPartition { from, to, reset });
         }
     }
 
@@ -559,7 +559,7 @@ impl Simulation {
     /// Heals all ongoing faults.
     fn heal(&mut self) {
         self.record("heal".into());
-        self.network.repair_all();
+        self.network.heal_all();
         for member in self.members.values_mut() {
             member.paused_until = 0;
             member.slow_disk(0);
@@ -567,7 +567,6 @@ impl Simulation {
         }
     }
 
-    /// The running members.
     fn running(&self) -> Vec<u64> {
         let up = |member: &&Member| member.is_up();
         self.members.values().filter(up).map(|member| member.id).collect()
@@ -632,7 +631,7 @@ impl Simulation {
     fn wait_for_leader(&mut self) -> Result<u64, String> {
         self.step_writes(PROGRESS_WRITES)?;
         let leaders = self.invoke_all(&self.running(), |member| {
-            Box::pin(async move { member.replication.leader() })
+            Box::pin(async move { member.replication.leader().map(|id| id.0) })
         })?;
         leaders.into_iter().flatten().next().ok_or_else(|| "no member knows a leader".to_owned())
     }
@@ -706,11 +705,14 @@ impl Simulation {
         self.shared.changes.stop.store(true, Ordering::Relaxed);
         self.shared.stop.store(true, Ordering::Relaxed);
         // All other references are held by clients.
-        self.step_until("the clients exit", |sim| Arc::strong_count(&sim.shared) == 1)?;
+        self.step_until("the clients exit and their watches catch up", |sim| {
+            Arc::strong_count(&sim.shared) == 1
+        })?;
         self.step_until("all leases have expired", |sim| sim.shared.lease_expiries.alive() == 0)?;
         self.shared.lease_expiries.check()?;
         let members = self.wait_converged()?;
         self.compare_members(&members)?;
+        self.write_through(&members)?;
         let removed = self.check_member_list(members[0])?;
         self.wait_removed_members_exit(&members, &removed)?;
         self.check_history(members[0])
@@ -746,6 +748,19 @@ impl Simulation {
         }
     }
 
+    /// Waits until a write through each of these members has succeeded.
+    fn write_through(&mut self, members: &[u64]) -> Result<(), String> {
+        let written = self.invoke_all(members, |member| {
+            Box::pin(async move {
+                let (request, root) = (pb::LeaseCheckpointRequest::default(), clients::root());
+                while member.keyspace.propose(request.clone(), &root).await.is_err() {
+                    tokio::time::sleep(Duration::from_millis(10)).await;
+                }
+            })
+        });
+        written.map(drop)
+    }
+
     fn highest_term(&mut self) -> Result<u64, String> {
         let terms = self.invoke_all(&self.running(), |member| {
             Box::pin(async move { member.replication.consensus.term().0 })
@@ -760,8 +775,8 @@ impl Simulation {
             let running = self.running();
             let states = self.invoke_all(&running, |member| {
                 Box::pin(async move {
-                    let directory = member.directory.current();
-                    let voters = directory.voters().map(|member| member.id);
+                    let member_list = member.member_list.current();
+                    let voters = member_list.voters().map(MemberRecord::id);
                     (member.replication.consensus.status(), voters.collect::<BTreeSet<_>>())
                 })
             })?;
@@ -773,7 +788,8 @@ impl Simulation {
                 .filter(|(id, status)| status.is_leader && voters[id] == status.voters)
                 .map(|(_, status)| status);
             if let Some(leader) = leaders.max_by_key(|status| status.term) {
-                let members: Vec<u64> = leader.voters.union(&leader.learners).copied().collect();
+                let members: Vec<u64> =
+                    leader.voters.union(&leader.learners).map(|id| id.0).collect();
                 let equal = |id| {
                     states.get(id).is_some_and(|status| {
                         status.last_log == leader.last_log && status.applied == leader.last_log
@@ -807,48 +823,51 @@ impl Simulation {
 
     /// Checks that the member list matches Raft's membership and reflects every acknowledged change. Returns the
     /// removed members.
-    fn check_member_list(&mut self, member: u64) -> Result<BTreeSet<u64>, String> {
+    fn check_member_list(&mut self, member: u64) -> Result<BTreeSet<MemberId>, String> {
         let mut replies = self.invoke_all(&[member], |member| {
-            Box::pin(
-                async move { (member.directory.current(), member.replication.consensus.status()) },
-            )
+            Box::pin(async move {
+                (member.member_list.current(), member.replication.consensus.status())
+            })
         })?;
-        let (directory, status) = replies.remove(0);
-        let voters: BTreeSet<u64> = directory.voters().map(|member| member.id).collect();
-        let learners = directory.members.values().filter(|member| member.is_learner);
-        let learners: BTreeSet<u64> = learners.map(|member| member.id).collect();
+        let (member_list, status) = replies.remove(0);
+        let voters: BTreeSet<MemberId> = member_list.voters().map(MemberRecord::id).collect();
+        let learners = member_list.members.values().filter(|member| member.is_learner);
+        let learners: BTreeSet<MemberId> = learners.map(MemberRecord::id).collect();
         if voters != status.voters || learners != status.learners {
-            return Err(format!("{directory:?} does not match {status:?}"));
+            return Err(format!("{member_list:?} does not match {status:?}"));
         }
-        let was_added = |id| directory.members.contains_key(id) || directory.removed.contains(id);
+        let was_added =
+            |id| member_list.members.contains_key(&id) || member_list.removed.contains(&id);
         for change in &*self.shared.changes.acknowledged.lock() {
             let done = match change {
-                MemberChange::Add(member) => was_added(&member.id),
-                MemberChange::Promote(id) => voters.contains(id) || directory.removed.contains(id),
-                MemberChange::Remove(id) => directory.removed.contains(id),
+                MemberChange::Add(member) => was_added(member.id()),
+                MemberChange::Promote(id) => {
+                    voters.contains(&MemberId(*id)) || member_list.removed.contains(&MemberId(*id))
+                }
+                MemberChange::Remove(id) => member_list.removed.contains(&MemberId(*id)),
                 MemberChange::ForceSingle(_) => false,
             };
             if !done {
-                return Err(format!("{change:?} is lost: {directory:?}"));
+                return Err(format!("{change:?} is lost: {member_list:?}"));
             }
         }
-        Ok(directory.removed.clone())
+        Ok(member_list.removed.clone())
     }
 
     /// A removed member must exit if its own membership still includes a current member.
     fn wait_removed_members_exit(
         &mut self,
         members: &[u64],
-        removed: &BTreeSet<u64>,
+        removed: &BTreeSet<MemberId>,
     ) -> Result<(), String> {
         let others: Vec<u64> =
-            self.running().into_iter().filter(|id| removed.contains(id)).collect();
+            self.running().into_iter().filter(|id| removed.contains(&MemberId(*id))).collect();
         let states = self.invoke_all(&others, |member| {
             Box::pin(async move { member.replication.consensus.status() })
         })?;
         let knows_current_member = |status: &ConsensusStatus| {
             let mut known = status.voters.union(&status.learners);
-            known.any(|id| members.contains(id))
+            known.any(|id| members.contains(&id.0))
         };
         let must_exit: Vec<u64> = others
             .into_iter()
@@ -922,14 +941,14 @@ fn run_scenario(seed: u64) -> Result<String, String> {
         0 => transfers_during_snapshots(seed),
         5 if seed % ROCKSDB_ONE_IN == 1 => response_lost_in_a_snapshot(seed),
         1 | 4 | 7 => damage::damage_with_faults(seed),
-        2 if seed % 5 < 2 => damage::loss_with_any_damage(seed, seed / 45),
-        2 if seed % 5 == 2 => damage::corrupt_snapshot_of_the_leader(seed),
+        2 if seed % 5 < 2 => damage::loss_with_any_damage(seed, seed / 45 + seed % 5),
+        2 if seed % 5 == 2 => damage::corrupt_leader_snapshot(seed),
         _ => Simulation::new(seed, FAULTS).run(),
     }
 }
 
 /// Lets a follower fall behind the purged log, and moves the leadership while it receives its snapshot: to it, to the third
-/// member, and to a member that is frozen.
+/// member, and to a member that is paused.
 fn transfers_during_snapshots(seed: u64) -> Result<String, String> {
     let mut simulation = Simulation::new(seed, LOW_BANDWIDTH);
     for round in 0..3 {
@@ -950,15 +969,8 @@ fn transfers_during_snapshots(seed: u64) -> Result<String, String> {
 
         let started = simulation.tick;
         simulation.step_for(TRANSFER_TIMEOUT.as_millis() as u64)?;
-        // All clients of the workload can be waiting for the frozen member, so their writes do not show the recovery.
-        simulation.invoke_all(&[leader], |member| {
-            Box::pin(async move {
-                let (request, root) = (pb::LeaseCheckpointRequest::default(), clients::root());
-                while member.keyspace.propose(request.clone(), &root).await.is_err() {
-                    tokio::time::sleep(Duration::from_millis(10)).await;
-                }
-            })
-        })?;
+        // All clients of the workload can be waiting for the paused member, so their writes do not show the recovery.
+        simulation.write_through(&[leader])?;
         let catch_up = |member: Arc<Server>| -> BoxFuture<'static, _> {
             Box::pin(async move { member.replication.catch_up_with_leader().await })
         };
@@ -993,7 +1005,7 @@ fn response_lost_in_a_snapshot(seed: u64) -> Result<String, String> {
     simulation.transfer_leadership(third);
     simulation.step_for(100)?;
     simulation.purge_log(third)?;
-    simulation.network.repair_all();
+    simulation.network.heal_all();
     simulation.wait_for(response)?;
     simulation.run()
 }
@@ -1104,7 +1116,7 @@ fn a_cluster_whose_log_was_purged_grows_from_one_member_to_five() {
         let sent = simulation.invoke_all(&leaders, |member| {
             Box::pin(async move {
                 let counters = member.replication.consensus.counters();
-                let next = counters.peers.get(&(member.replication.member_id + 1));
+                let next = counters.peers.get(&MemberId(member.replication.member_id.0 + 1));
                 next.map_or(0, |next| next.snapshots_sent.buckets.iter().sum::<u64>())
             })
         })?;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use std::{io, thread};
 
 use futures::future::BoxFuture;
-use metastore_consensus::{Consensus, form_cluster};
+use metastore_consensus::{Consensus, bootstrap_cluster};
 use metastore_data_directory::health::Health;
 use metastore_data_directory::identity::{Identity, SeedMember};
 use metastore_data_directory::repair::Storage;
@@ -16,8 +16,8 @@ use metastore_member::peers::Peers;
 use metastore_member::peers::service::{PeerEvent, PeerService};
 use metastore_member::{Member as Server, repair, tasks};
 use metastore_options::{Config, Parsed};
-use metastore_proto::LogIndex;
 use metastore_proto::peer::Vote;
+use metastore_proto::{LogIndex, MemberId};
 use metastore_raft_log::repair::has_segments;
 use metastore_raft_log::simulation::SimulatedDisk;
 use metastore_raft_log::{LogIdentity, LogOptions, RaftLog};
@@ -182,14 +182,14 @@ impl Member {
     /// Configures it to bootstrap a cluster with `members`, or to join them.
     pub(crate) fn configure(&mut self, members: &[u64], forms_cluster: bool) {
         let seed = |id: &u64| SeedMember {
-            id: *id,
+            id: MemberId(*id),
             name: format!("member{id}"),
             peer_urls: vec![peer_url(*id)],
             is_learner: false,
         };
         self.identity = Some(Identity {
             cluster_id: CLUSTER,
-            member_id: self.id,
+            member_id: MemberId(self.id),
             forms_cluster,
             log_exists: false,
             seeds: members.iter().map(seed).collect(),
@@ -347,7 +347,7 @@ impl Process {
     /// Does the same as `start::run`, without sockets and threads.
     async fn run(self, mut requests: mpsc::UnboundedReceiver<Request>) -> Result<(), String> {
         let Self { identity, config, health, environment, .. } = self;
-        let id = identity.member_id;
+        let id = identity.member_id.0;
         let log_options = LogOptions {
             segment_bytes: SEGMENT_BYTES,
             unsafe_no_sync: environment.skips_sync,
@@ -407,7 +407,7 @@ impl Process {
             options,
             log,
             Arc::new(Observer::new(id, state_machine.clone(), environment.clone(), self.version)),
-            Arc::new(Peers::new(state_machine.directory.clone(), identity.seeds.clone())),
+            Arc::new(Peers::new(state_machine.member_list.clone(), identity.seeds.clone())),
             network.connector(id),
             vec![network.listen(id)],
             peer_service.clone(),
@@ -450,7 +450,7 @@ fn bootstrap(log: &RaftLog, identity: &Identity) -> io::Result<()> {
     let voters = identity.seeds.iter().map(|seed| seed.id).collect();
     // Bootstrapping blocks on the log, which must be stepped from another thread.
     thread::scope(|scope| {
-        let forming = scope.spawn(|| form_cluster(log, identity.member_id, voters));
+        let forming = scope.spawn(|| bootstrap_cluster(log, identity.member_id, voters));
         while !forming.is_finished() {
             if !log.step() {
                 thread::yield_now();
@@ -478,7 +478,11 @@ async fn report_leadership(member: Arc<Server>, invariants: Arc<Invariants>) {
     while statuses.changed().await.is_ok() {
         let status = statuses.borrow_and_update();
         if status.is_leader {
-            invariants.leads(member.replication.member_id, status.term.0, &status.voters);
+            invariants.leader_elected(
+                member.replication.member_id.0,
+                status.term.0,
+                &status.voters,
+            );
         }
     }
 }

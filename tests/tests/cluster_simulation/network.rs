@@ -54,7 +54,6 @@ struct Pipe {
     bytes: usize,
     /// The writer has closed it. The reader drains it and then sees EOF.
     closed: bool,
-    /// The reader is gone.
     reader_dropped: bool,
     broken: bool,
     /// Number of streams (at most two) that still use this pipe.
@@ -130,7 +129,7 @@ impl Network {
     }
 
     /// Heals a partition. With `reset`, the connections between the two are reset.
-    pub(crate) fn repair(&self, from: u64, to: u64, reset: bool) {
+    pub(crate) fn heal(&self, from: u64, to: u64, reset: bool) {
         let mut state = self.state.lock();
         state.cut.remove(&(from, to));
         for pipe in state.pipes.values_mut() {
@@ -143,7 +142,7 @@ impl Network {
         }
     }
 
-    pub(crate) fn repair_all(&self) {
+    pub(crate) fn heal_all(&self) {
         let mut state = self.state.lock();
         state.cut.clear();
         for pipe in state.pipes.values_mut() {

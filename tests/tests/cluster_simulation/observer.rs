@@ -127,9 +127,9 @@ impl StateMachine for Observer {
         memberships: Vec<Bytes>,
     ) -> Result<(), StateMachineError> {
         for entry in &entries {
-            self.environment.invariants.applies(self.member, entry);
+            self.environment.invariants.entry_applied(self.member, entry);
         }
-        let can_apply = self.version.read(&mut entries);
+        let can_apply = self.version.strip_new_field(&mut entries);
         self.inner.apply(entries, memberships)?;
         assert!(can_apply, "an older member has skipped a new field");
         self.record_leases();

@@ -29,7 +29,6 @@ pub(crate) struct Contents {
     directories: HashMap<Inode, Vec<Entry>>,
 }
 
-/// A directory entry.
 #[derive(Clone)]
 struct Entry {
     name: OsString,

@@ -30,7 +30,7 @@ pub(crate) struct Version {
 
 impl Version {
     /// Strips the new field from the entries if this version knows it. Returns whether the member can apply them all.
-    pub(crate) fn read(&self, entries: &mut [CommittedEntry]) -> bool {
+    pub(crate) fn strip_new_field(&self, entries: &mut [CommittedEntry]) -> bool {
         for entry in entries {
             if let EntryPayload::Command(command) = &mut entry.payload
                 && command.starts_with(NEW_FIELD)

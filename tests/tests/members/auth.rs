@@ -90,7 +90,7 @@ impl Stores {
         Self { sessions: sessions.collect(), _members: members, _dir: Some(dir) }
     }
 
-    /// Runs each `who: command` line on all stores, and asserts that the responses match.
+    /// Runs each `caller: command` line on all stores, and asserts that the responses match.
     async fn run(&mut self, script: &str) {
         let mut problems = String::new();
         for line in script.lines().map(str::trim) {

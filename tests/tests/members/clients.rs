@@ -62,22 +62,22 @@ fn wait(child: &mut Child, timeout: Duration) -> String {
 struct Etcdctl {
     endpoints: String,
     /// Substitutions that normalize IDs and addresses in the output.
-    names: Vec<(String, String)>,
+    substitutions: Vec<(String, String)>,
     lease: String,
 }
 
 impl Etcdctl {
     async fn new(member: &Member) -> Self {
         let header = member.client().status().await.unwrap().header.unwrap();
-        let mut names = Vec::new();
+        let mut substitutions = Vec::new();
         for (id, name) in [(header.member_id, "MEMBER"), (header.cluster_id, "CLUSTER")] {
-            names.push((format!("{id:x}"), name.to_owned()));
-            names.push((id.to_string(), name.to_owned()));
+            substitutions.push((format!("{id:x}"), name.to_owned()));
+            substitutions.push((id.to_string(), name.to_owned()));
         }
         let peer = member.builder().peer_url();
-        names.push((peer.trim_start_matches("http://").to_owned(), "PEER".into()));
-        names.push((member.address(), "ENDPOINT".into()));
-        Self { endpoints: member.endpoint(), names, lease: "0".into() }
+        substitutions.push((peer.trim_start_matches("http://").to_owned(), "PEER".into()));
+        substitutions.push((member.address(), "ENDPOINT".into()));
+        Self { endpoints: member.endpoint(), substitutions, lease: "0".into() }
     }
 
     /// Runs one command; `{lease}` is the last granted lease.
@@ -100,7 +100,7 @@ impl Etcdctl {
         // Drop the client's own log lines, which contain timestamps and addresses.
         let lines = output.lines().filter(|line| !line.starts_with("{\"level\":"));
         let mut text: String = lines.map(|line| format!("{line}\n")).collect();
-        for (value, name) in &self.names {
+        for (value, name) in &self.substitutions {
             text = text.replace(value, name);
         }
         if self.lease != "0" {
@@ -235,7 +235,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("lock name echo{space}held", ""),
     ("get --prefix name --count-only -w fields", ""),
     ("unknown-command", ""),
-    // Must be last: after this, a timer can lower the cluster version at any moment.
+    // Must be last: after this, a timer can lower the cluster version at any time.
     ("downgrade enable 3.6.0", ""),
 ];
 
@@ -358,9 +358,10 @@ const AUTH_COMMANDS: &[(&str, &str)] = &[
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn etcdctl_auth_output_matches_etcd() {
-    let cheap = |binary| MemberBuilder::new(binary).flag("--bcrypt-cost=4").start();
-    let oracle = cheap(Binary::Etcd).await;
-    let member = cheap(subject()).await;
+    let start_with_fast_bcrypt =
+        |binary| MemberBuilder::new(binary).flag("--bcrypt-cost=4").start();
+    let oracle = start_with_fast_bcrypt(Binary::Etcd).await;
+    let member = start_with_fast_bcrypt(subject()).await;
     let mut expected = Etcdctl::new(&oracle).await;
     let mut actual = Etcdctl::new(&member).await;
     let mut report = String::new();
@@ -515,7 +516,7 @@ async fn etcdctl_mirrors_into_another_store() {
         &source.endpoint(),
         &["make-mirror", "--prefix", "m/", &target.address()],
     ));
-    let reads = |key: &'static str, expected: Option<&'static str>| {
+    let wait_for_value = |key: &'static str, expected: Option<&'static str>| {
         let client = target.client();
         eventually("the mirror catches up", COMMAND_TIMEOUT, move || {
             let client = client.clone();
@@ -526,9 +527,9 @@ async fn etcdctl_mirrors_into_another_store() {
             }
         })
     };
-    reads("m/49", Some("49")).await;
+    wait_for_value("m/49", Some("49")).await;
     source.client().put("m/00", "changed").await.unwrap();
-    reads("m/00", Some("changed")).await;
+    wait_for_value("m/00", Some("changed")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -602,7 +603,12 @@ async fn etcdctl_check_perf_runs_without_errors() {
 }
 
 /// Runs a clientv3-check command, and calls `meanwhile` once it has printed READY.
-async fn go(endpoints: &str, command: &str, time: Duration, meanwhile: impl AsyncFnOnce()) {
+async fn run_go_check(
+    endpoints: &str,
+    command: &str,
+    time: Duration,
+    meanwhile: impl AsyncFnOnce(),
+) {
     let mut binary = Command::new(tool("clientv3-check"));
     binary
         .args(["-endpoints", endpoints, "-duration", &format!("{}s", time.as_secs()), command])
@@ -652,10 +658,10 @@ async fn clientv3_works_against_one_member() {
         let mut member = builder.start().await;
         let endpoint = member.endpoint();
         for command in GO_COMMANDS {
-            go(&endpoint, command, Duration::ZERO, async || {}).await;
+            run_go_check(&endpoint, command, Duration::ZERO, async || {}).await;
         }
         for command in ["watch", "keepalive"] {
-            go(&endpoint, command, Duration::from_secs(8), async || {
+            run_go_check(&endpoint, command, Duration::from_secs(8), async || {
                 for _ in 0..2 {
                     member.kill();
                     member.restart().await;
@@ -673,10 +679,10 @@ async fn clientv3_works_against_three_members() {
     let mut cluster = Cluster::start(subject(), 3).await;
     let endpoints = cluster.endpoints().join(",");
     for command in GO_COMMANDS {
-        go(&endpoints, command, Duration::ZERO, async || {}).await;
+        run_go_check(&endpoints, command, Duration::ZERO, async || {}).await;
     }
     for command in ["watch", "keepalive"] {
-        go(&endpoints, command, Duration::from_secs(15), async || {
+        run_go_check(&endpoints, command, Duration::from_secs(15), async || {
             for _ in 0..3 {
                 let leader = cluster.leader().await;
                 cluster.members[leader].kill();
@@ -745,9 +751,9 @@ async fn clientv3_logs_in_and_stays_logged_in() {
     for size in [1, 3] {
         let mut cluster = Cluster::start_with(subject(), size, &["--bcrypt-cost=4"]).await;
         let endpoints = cluster.endpoints().join(",");
-        go(&endpoints, "auth", Duration::ZERO, async || {}).await;
+        run_go_check(&endpoints, "auth", Duration::ZERO, async || {}).await;
         // A restarted member has lost its tokens.
-        go(&endpoints, "relogin", Duration::from_secs(8), async || {
+        run_go_check(&endpoints, "relogin", Duration::from_secs(8), async || {
             for member in &mut cluster.members {
                 member.kill();
                 member.restart().await;
@@ -769,6 +775,6 @@ async fn clientv3_refreshes_expired_tokens() {
         let flags = ["--bcrypt-cost=4", flag];
         let cluster = Cluster::start_with(subject(), 1, &flags).await;
         let endpoints = cluster.endpoints().join(",");
-        go(&endpoints, "expiry", Duration::ZERO, async || {}).await;
+        run_go_check(&endpoints, "expiry", Duration::ZERO, async || {}).await;
     }
 }

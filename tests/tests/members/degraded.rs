@@ -27,8 +27,8 @@ async fn within(test: impl Future<Output = ()>) {
 }
 
 /// Prints a row of the `make bench-degraded` table.
-fn report(row: impl Display, figure: impl Display) {
-    println!("\ndegraded: {row}: {figure}");
+fn report(row: impl Display, value: impl Display) {
+    println!("\ndegraded: {row}: {value}");
 }
 
 fn milliseconds(time: Duration) -> String {
@@ -56,16 +56,16 @@ async fn repeat<T, F>(end: Instant, call: impl Fn() -> F) -> Vec<Duration>
 where
     F: Future<Output = Result<T, Status>>,
 {
-    let mut times = Vec::new();
+    let mut latencies = Vec::new();
     while Instant::now() < end {
         let started = Instant::now();
         match call().await {
-            Ok(_) => times.push(started.elapsed()),
+            Ok(_) => latencies.push(started.elapsed()),
             Err(_) => tokio::time::sleep(RETRY_DELAY).await,
         }
     }
-    times.sort();
-    times
+    latencies.sort();
+    latencies
 }
 
 /// Three members with this round-trip time keep their leader, which responds within one round trip. A busy machine may
@@ -89,7 +89,8 @@ async fn run_with_latency(round_trip: Duration, flags: &[&str], elections_max: u
         repeat(end, || client.get("key")),
     );
     let elections = term(leader).await - before;
-    let median = |times: &[Duration]| times.get(times.len() / 2).copied().unwrap_or(TIME);
+    let median =
+        |latencies: &[Duration]| latencies.get(latencies.len() / 2).copied().unwrap_or(TIME);
     let (put, read) = (median(&puts), median(&reads));
     let row = format!("{} between members", milliseconds(round_trip));
     report(format!("{row}, new leaders in {TIME:?}"), elections);

@@ -7,7 +7,7 @@
 //! * `SEED=n` sets the seed of the first random script.
 //! * `SCRIPT=text` runs this script instead of random ones, which helps to minimize a failure.
 //! * `METASTORE_TEST_SUBJECT=etcd` compares etcd with etcd, which must give no difference.
-//! * `METASTORE_TEST_IN_FRONT=1` also compares a MetaStore that mirrors another etcd.
+//! * `METASTORE_TEST_MIRROR=1` also compares a MetaStore that mirrors another etcd.
 
 #![allow(missing_docs, clippy::unwrap_used)]
 
@@ -40,7 +40,7 @@ const REGRESSIONS: &[u64] = &[661473519096471112, 15514599809643399690];
 /// Timeout for a table or a random script.
 const TEST_TIMEOUT: Duration = Duration::from_secs(400);
 /// A test stops after this many differences.
-const SHOWN_DIFFERENCES: usize = 60;
+const DIFFERENCES_MAX: usize = 60;
 
 /// The stores being compared, the oracle first.
 struct Stores {
@@ -76,7 +76,7 @@ impl Stores {
             member.ready().await;
             stores.push(Store::new(name, member.client()).await);
         }
-        if std::env::var_os("METASTORE_TEST_IN_FRONT").is_some() {
+        if std::env::var_os("METASTORE_TEST_MIRROR").is_some() {
             let source = with(MemberBuilder::new(Binary::Etcd), &[]).start().await;
             let mirror_flag = format!("--mirror-endpoints={}", source.endpoint());
             let mirror = with(MemberBuilder::new(Binary::MetaStore), &[&mirror_flag]);
@@ -130,8 +130,8 @@ impl Stores {
 /// Runs a table of `(name, script)` cases. The stores are replaced after a failing case, so that it cannot affect the
 /// following ones.
 async fn run_table(table: &str, flags: &[&str], lines: &[(&str, &str)]) {
-    let only = std::env::var("CASE").unwrap_or_default();
-    let lines: Vec<_> = lines.iter().filter(|(name, _)| name.contains(&only)).collect();
+    let filter = std::env::var("CASE").unwrap_or_default();
+    let lines: Vec<_> = lines.iter().filter(|(name, _)| name.contains(&filter)).collect();
     if lines.is_empty() {
         return;
     }
@@ -157,9 +157,9 @@ async fn run_table(table: &str, flags: &[&str], lines: &[(&str, &str)]) {
 #[ignore = "needs external tools"]
 async fn a_fresh_store_matches_etcd() {
     // Each case needs a store without history.
-    let only = std::env::var("CASE").unwrap_or_default();
+    let filter = std::env::var("CASE").unwrap_or_default();
     let mut report = String::new();
-    for (name, script) in tables::FRESH.iter().filter(|(name, _)| name.contains(&only)) {
+    for (name, script) in tables::FRESH.iter().filter(|(name, _)| name.contains(&filter)) {
         let mut stores = Stores::start(&[]).await;
         if let Err(difference) = stores.compare(script).await {
             let _ = writeln!(report, "\n== fresh: {name}\n{difference}");
@@ -238,13 +238,13 @@ async fn configured_limits_match_etcd() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn random_scripts_match_etcd() {
-    let given = std::env::var("SCRIPT");
+    let script_override = std::env::var("SCRIPT");
     let mut stores = Stores::start(&[]).await;
     let mut report = String::new();
     let mut runs = 0;
     let mut differences = 0;
     for seed in seeds(RANDOM_SCRIPTS).with_regressions(REGRESSIONS) {
-        let script = given
+        let script = script_override
             .clone()
             .unwrap_or_else(|_| random_script(&mut StdRng::seed_from_u64(seed), RANDOM_STEPS));
         let result =
@@ -262,7 +262,7 @@ async fn random_scripts_match_etcd() {
             let _ = writeln!(report, "\n== SEED={seed}\n{difference}");
             stores = Stores::start(&[]).await;
         }
-        if given.is_ok() || differences == SHOWN_DIFFERENCES {
+        if script_override.is_ok() || differences == DIFFERENCES_MAX {
             break;
         }
     }

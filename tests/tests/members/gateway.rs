@@ -13,7 +13,7 @@ use metastore_tests::{Binary, Member, MemberBuilder, deadline};
 
 mod authentication;
 mod concurrency;
-mod grpc_heads;
+mod grpc_headers;
 mod health;
 mod json;
 mod nginx;
@@ -41,8 +41,8 @@ async fn start_both(flags: &[&str]) -> [Member; 2] {
 
 /// Asserts that two transcripts match line by line.
 fn assert_equal_transcripts(etcd: &[String], ours: &[String]) {
-    for (position, (theirs, mine)) in etcd.iter().zip(ours).enumerate() {
-        assert_eq!(mine, theirs, "line {position} (left: ours, right: etcd)");
+    for (position, (expected, actual)) in etcd.iter().zip(ours).enumerate() {
+        assert_eq!(actual, expected, "line {position} (left: ours, right: etcd)");
     }
     assert_eq!(ours.len(), etcd.len(), "transcript lengths");
 }

@@ -79,7 +79,7 @@ impl Setup {
             s3_process: None,
             flags: Vec::new(),
         };
-        fs::create_dir_all(setup.path("away/bucket")).unwrap();
+        fs::create_dir_all(setup.path("disconnected/bucket")).unwrap();
         setup.reconnect_bucket();
         setup
     }
@@ -114,7 +114,7 @@ impl Setup {
 
     fn disconnect_bucket(&mut self) {
         self.s3_process = None;
-        fs::rename(self.path("buckets"), self.path("away")).unwrap();
+        fs::rename(self.path("buckets"), self.path("disconnected")).unwrap();
         // Retry, because an archiver may recreate the directory concurrently.
         while fs::write(self.path("buckets"), "").is_err() {
             let _ = fs::remove_dir_all(self.path("buckets"));
@@ -123,7 +123,7 @@ impl Setup {
 
     fn reconnect_bucket(&mut self) {
         let _ = fs::remove_file(self.path("buckets"));
-        while fs::rename(self.path("away"), self.path("buckets")).is_err() {
+        while fs::rename(self.path("disconnected"), self.path("buckets")).is_err() {
             let _ = fs::remove_dir_all(self.path("buckets"));
         }
         if let Some((binary, address)) = &self.s3 {
@@ -164,7 +164,7 @@ impl Setup {
 
     /// Returns stdout, or all output if the command fails.
     fn try_run(&self, arguments: &[&str]) -> Result<String, String> {
-        outcome(&mut self.command(arguments))
+        run_command(&mut self.command(arguments))
     }
 
     #[track_caller]
@@ -175,7 +175,7 @@ impl Setup {
     /// Asserts that a command fails with this message.
     #[track_caller]
     fn assert_fails(&self, arguments: &[&str], text: &str) {
-        assert_has(&self.try_run(arguments).expect_err("the command must fail"), text);
+        assert_contains(&self.try_run(arguments).expect_err("the command must fail"), text);
     }
 
     /// Runs the revert command that an undo has printed, through bash.
@@ -188,13 +188,13 @@ impl Setup {
         let mut bash = Command::new("bash");
         bash.args(["-c", &format!("$0 {arguments} --yes --allow-delete=namespaces")])
             .arg(binary.get_program());
-        outcome(bash.envs(variables)).unwrap();
+        run_command(bash.envs(variables)).unwrap();
     }
 
     /// Runs metastorectl.
     #[track_caller]
     fn ctl(&self, arguments: &[&str]) {
-        outcome(
+        run_command(
             Command::new(metastorectl())
                 .args(["--endpoints", &self.member.endpoint(), "--command-timeout=60s"])
                 .args(arguments),
@@ -312,7 +312,7 @@ async fn keys_at(client: &Client, prefix: &str, revision: i64) -> Keys {
         .collect()
 }
 
-fn outcome(command: &mut Command) -> Result<String, String> {
+fn run_command(command: &mut Command) -> Result<String, String> {
     let output = tokio::task::block_in_place(|| command.stdin(Stdio::null()).output()).unwrap();
     let [stdout, stderr] =
         [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
@@ -320,12 +320,12 @@ fn outcome(command: &mut Command) -> Result<String, String> {
 }
 
 #[track_caller]
-fn assert_has(output: &str, text: &str) {
+fn assert_contains(output: &str, text: &str) {
     assert!(output.contains(text), "{text:?} is not in:\n{output}");
 }
 
 /// Restores a snapshot file with metastoreutl or etcdutl, and starts a member on it.
-async fn restored(utility: &Path, file: &str, builder: MemberBuilder) -> Member {
+async fn restore_and_start(utility: &Path, file: &str, builder: MemberBuilder) -> Member {
     let (name, peer, data) =
         (builder.member_name(), builder.peer_url(), format!("{file}.{}", rand::random::<u32>()));
     let mut command = Command::new(utility);
@@ -340,7 +340,7 @@ async fn restored(utility: &Path, file: &str, builder: MemberBuilder) -> Member 
         "--initial-advertise-peer-urls",
         &peer,
     ]);
-    outcome(
+    run_command(
         command
             .arg(format!("--initial-cluster={name}={peer}"))
             .arg("--initial-cluster-token=metastore-tests"),
@@ -352,7 +352,7 @@ async fn restored(utility: &Path, file: &str, builder: MemberBuilder) -> Member 
 /// Starts a MetaStore on a snapshot file.
 async fn restore_metastore(file: &str) -> Member {
     let builder = MemberBuilder::new(metastore_tests::Binary::MetaStore);
-    restored(&metastorectl().with_file_name("metastoreutl"), file, builder).await
+    restore_and_start(&metastorectl().with_file_name("metastoreutl"), file, builder).await
 }
 
 /// A running archiver. If the test fails, its log is shown.

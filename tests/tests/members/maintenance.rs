@@ -552,11 +552,11 @@ async fn a_downgrade_lowers_the_cluster_version_and_its_cancellation_raises_it()
         assert!(info.enabled);
         assert_eq!(info.target_version, "3.6.0");
         // Snapshots carry that version too, so that the older binary accepts them.
-        let mut copy =
+        let mut snapshot =
             client.maintenance.clone().snapshot(pb::SnapshotRequest {}).await.unwrap().into_inner();
-        let first = copy.message().await.unwrap().unwrap();
+        let first = snapshot.message().await.unwrap().unwrap();
         assert_eq!(first.version, "3.6.0");
-        drop(copy);
+        drop(snapshot);
         downgrade(&client, DowngradeAction::Cancel, "").await;
         wait_for_version(&cluster, "3.7.0").await;
         let info = client.status().await.unwrap().downgrade_info.unwrap();

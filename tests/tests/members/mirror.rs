@@ -545,8 +545,8 @@ async fn a_cutover_under_load_loses_no_write() {
         let load = Load::start(cluster.endpoints(), LoadOptions::default());
         load.progress(50, "the load runs through the mirror").await;
 
-        let dry = metastorectl(&cluster, &["cutover", "--dry-run"]);
-        assert!(dry.status.success(), "{dry:?}");
+        let dry_run = metastorectl(&cluster, &["cutover", "--dry-run"]);
+        assert!(dry_run.status.success(), "{dry_run:?}");
         let cut_over = metastorectl(&cluster, &["cutover"]);
         assert!(cut_over.status.success(), "{cut_over:?}");
         eprintln!("{}", String::from_utf8_lossy(&cut_over.stdout));
@@ -582,9 +582,9 @@ async fn direct_writers_block_a_cutover() {
         source.terminate().await;
         source.restart().await;
         let etcd = source.client();
-        let dry = || metastorectl(&cluster, &["cutover", "--dry-run"]);
+        let dry_run = || metastorectl(&cluster, &["cutover", "--dry-run"]);
         eventually("the mirror is ready to cut over", MIRROR_TIMEOUT, || async {
-            match dry() {
+            match dry_run() {
                 output if output.status.success() => Ok(()),
                 output => Err(String::from_utf8_lossy(&output.stderr).into_owned()),
             }
@@ -597,7 +597,7 @@ async fn direct_writers_block_a_cutover() {
         put_with_lease(&cluster.members[0].client(), "short", 7).await;
         etcd.put("past", "value").await.unwrap();
         eventually("the direct writer is found", MIRROR_TIMEOUT, || async {
-            let text = String::from_utf8_lossy(&dry().stderr).into_owned();
+            let text = String::from_utf8_lossy(&dry_run().stderr).into_owned();
             if text.contains("1 writes, ") && text.contains("\"past\"") {
                 Ok(())
             } else {

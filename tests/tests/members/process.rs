@@ -455,16 +455,16 @@ async fn slow_watchers_use_bounded_memory() {
         }
         // A slow watcher still receives every event.
         let (_requests, mut watch) = streams.pop().unwrap();
-        let mut seen = 0;
-        while seen < WRITES {
+        let mut received = 0;
+        while received < WRITES {
             let response = tokio::time::timeout(deadline(Duration::from_secs(20)), watch.message())
                 .await
                 .expect("the slow watcher catches up")
                 .unwrap()
                 .unwrap();
-            seen += response.events.len();
+            received += response.events.len();
         }
-        assert_eq!(seen, WRITES);
+        assert_eq!(received, WRITES);
     })
     .await;
 }
@@ -476,8 +476,11 @@ async fn followers_serve_linearizable_reads() {
         let clients: Vec<Client> = cluster.clients();
         for number in 0..60_usize {
             let revision = clients[number % 3].put("a", number.to_string()).await.unwrap();
-            let (pair, seen) = clients[(number + 1) % 3].get("a").await.unwrap();
-            assert!(seen >= revision, "read at {seen} after a write at {revision}");
+            let (pair, read_revision) = clients[(number + 1) % 3].get("a").await.unwrap();
+            assert!(
+                read_revision >= revision,
+                "read at {read_revision} after a write at {revision}"
+            );
             assert_eq!(pair.unwrap().value, number.to_string());
         }
     })

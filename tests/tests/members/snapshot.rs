@@ -29,7 +29,6 @@ async fn within(test: impl Future<Output = ()>) {
     metastore_tests::within(TEST_TIMEOUT, test).await;
 }
 
-/// The output of a command.
 struct Output {
     success: bool,
     stdout: String,
@@ -92,7 +91,7 @@ fn save(member: &Member, file: &Path) {
 }
 
 /// Runs `snapshot restore` with etcdutl or metastoreutl, for the single-member cluster that `builder` describes.
-fn restore(binary: &Path, file: &Path, builder: &MemberBuilder, dir: &Path, more: &[&str]) {
+fn restore(binary: &Path, file: &Path, builder: &MemberBuilder, dir: &Path, extra_flags: &[&str]) {
     let name = builder.member_name();
     let peer = builder.peer_url();
     let mut arguments = vec![
@@ -105,7 +104,7 @@ fn restore(binary: &Path, file: &Path, builder: &MemberBuilder, dir: &Path, more
         "--initial-cluster-token=restored".to_owned(),
         format!("--data-dir={}", text(dir)),
     ];
-    arguments.extend(more.iter().map(|argument| (*argument).to_owned()));
+    arguments.extend(extra_flags.iter().map(|argument| (*argument).to_owned()));
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     run(binary, &arguments);
 }
@@ -198,8 +197,8 @@ async fn the_example_saves_checks_and_restores() {
             .current_dir(dir.dir.path())
             .output()
             .unwrap();
-        let shown = String::from_utf8_lossy(&output.stdout);
-        assert!(output.status.success(), "{shown}{}", String::from_utf8_lossy(&output.stderr));
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        assert!(output.status.success(), "{stdout}{}", String::from_utf8_lossy(&output.stderr));
         assert!(dir.path("restored.metastore/member/identity.json").is_file());
     })
     .await;

@@ -39,7 +39,7 @@ struct Certificates {
 impl Certificates {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let issuer = TestCa::new("test authority");
+        let issuer = TestCa::new("test CA");
         let ca = issuer.write(&dir.path().join("ca.pem"));
         let server = issuer.issue(dir.path(), "server", request("server"));
         Self { dir, issuer, ca, server }
@@ -81,7 +81,7 @@ fn run(binary: &Path, arguments: &[String]) -> Output {
         .unwrap()
 }
 
-fn texts(output: &Output) -> String {
+fn combined_output(output: &Output) -> String {
     format!(
         "{}{}",
         String::from_utf8_lossy(&output.stdout),
@@ -89,7 +89,6 @@ fn texts(output: &Output) -> String {
     )
 }
 
-/// Runs etcdctl.
 fn etcdctl(endpoint: &str, ca: Option<&Path>, identity: Option<&CertPair>, line: &str) -> Output {
     let mut arguments = vec![
         format!("--endpoints={endpoint}"),
@@ -109,11 +108,11 @@ fn etcdctl(endpoint: &str, ca: Option<&Path>, identity: Option<&CertPair>, line:
 
 #[track_caller]
 fn assert_ok(output: &Output) {
-    assert!(output.status.success(), "{}", texts(output));
+    assert!(output.status.success(), "{}", combined_output(output));
 }
 
 /// Waits for a log line that contains all of these texts, and returns it.
-async fn logged(member: &Member, needles: &[&str]) -> String {
+async fn wait_for_log(member: &Member, needles: &[&str]) -> String {
     let reason = format!("the log has a line with {needles:?}");
     eventually(&reason, TIMEOUT, || async {
         member
@@ -172,40 +171,41 @@ async fn only_clients_with_a_valid_certificate_are_served() {
         .flag(format!("--client-crl-file={}", crl.display()))
         .start()
         .await;
-    logged(&member, &["serving client traffic securely", "grpc+http"]).await;
+    wait_for_log(&member, &["serving client traffic securely", "grpc+http"]).await;
     let endpoint = member.endpoint();
     let ca = certificates.ca.as_path();
     let good = certificates.client("alice");
 
     assert_ok(&etcdctl(&endpoint, Some(ca), Some(&good), "put colour blue"));
     let got = etcdctl(&endpoint, Some(ca), Some(&good), "get colour");
-    assert_eq!(texts(&got), "colour\nblue\n");
+    assert_eq!(combined_output(&got), "colour\nblue\n");
 
-    let outsider = TestCa::new("strange authority");
-    let unknown = outsider.issue(dir, "unknown", request("eve"));
+    let untrusted = TestCa::new("untrusted CA");
+    let unknown = untrusted.issue(dir, "unknown", request("eve"));
     let expired = certificates.issuer.issue(dir, "expired", request("old").expired());
     let revoked = certificates.issuer.issue(dir, "revoked", request("lost").serial(0x1234));
-    let wrong_use = certificates.issuer.issue(dir, "wrong-use", request("server").servers_only());
+    let wrong_usage = certificates.issuer.issue(dir, "wrong-use", request("server").servers_only());
     for (identity, reason) in [
         (None, "tls: client didn't provide a certificate"),
         (Some(&unknown), "signed by unknown authority"),
         (Some(&expired), "certificate has expired or is not yet valid"),
-        (Some(&wrong_use), "certificate specifies an incompatible key usage"),
+        (Some(&wrong_usage), "certificate specifies an incompatible key usage"),
         (Some(&revoked), "transport: certificate serial 1234 revoked"),
     ] {
         let rejected = etcdctl(&endpoint, Some(ca), identity, "get colour");
-        assert!(!rejected.status.success(), "{reason}: {}", texts(&rejected));
-        logged(&member, &["rejected connection on client endpoint", "remote-addr", reason]).await;
+        assert!(!rejected.status.success(), "{reason}: {}", combined_output(&rejected));
+        wait_for_log(&member, &["rejected connection on client endpoint", "remote-addr", reason])
+            .await;
     }
 
     // The client rejects a server certificate that its CA has not signed.
-    let other_ca = outsider.write(&dir.join("other-ca.pem"));
+    let other_ca = untrusted.write(&dir.join("other-ca.pem"));
     let rejected = etcdctl(&endpoint, Some(&other_ca), Some(&good), "get colour");
     assert!(!rejected.status.success());
     // Plaintext on a TLS port.
     let plain = format!("http://{}", member.address());
     assert!(!etcdctl(&plain, None, None, "get colour").status.success());
-    logged(
+    wait_for_log(
         &member,
         &[
             "rejected connection on client endpoint",
@@ -255,10 +255,10 @@ async fn tls_alerts_match_etcd() {
     let trusted_ca = &certificates.issuer;
     let clients = [
         ("none", None),
-        ("unknown CA", Some(issue(&TestCa::new("a stranger"), "unknown", request("eve")))),
+        ("unknown CA", Some(issue(&TestCa::new("untrusted CA"), "unknown", request("eve")))),
         (
             "different CA with the same name",
-            Some(issue(&TestCa::new("test authority"), "namesake", request("eve"))),
+            Some(issue(&TestCa::new("test CA"), "same-name", request("eve"))),
         ),
         ("expired", Some(issue(trusted_ca, "expired", request("old").expired()))),
         ("for servers", Some(issue(trusted_ca, "wrong-use", request("server").servers_only()))),
@@ -334,7 +334,7 @@ async fn only_certificates_of_an_allowed_name_are_served() {
         let certificate = certificates.issuer.issue(certificates.path(), name, request(name));
         // A client whose first write hits the closed connection never reads the alert, so retry.
         let closed = |response: &Output| {
-            let text = texts(response);
+            let text = combined_output(response);
             text.contains("broken pipe") || text.contains("reset by peer")
         };
         let mut attempts = (0..10)
@@ -342,10 +342,10 @@ async fn only_certificates_of_an_allowed_name_are_served() {
             .skip_while(closed);
         let response = attempts.next().expect("one of ten clients reads the alert");
         assert_eq!(response.status.success(), is_allowed, "{name}");
-        let alert = texts(&response).contains("remote error: tls: bad certificate");
-        assert_ne!(alert, is_allowed, "{name}: {}", texts(&response));
+        let alert = combined_output(&response).contains("remote error: tls: bad certificate");
+        assert_ne!(alert, is_allowed, "{name}: {}", combined_output(&response));
     }
-    logged(
+    wait_for_log(
         &member,
         &["rejected connection on client endpoint", "client certificate authentication failed"],
     )
@@ -366,12 +366,12 @@ async fn only_certificates_for_an_allowed_host_are_served() {
         certificates.issuer.issue(certificates.path(), name, request)
     };
     let ca = Some(certificates.ca.as_path());
-    let allowed = issue("welcome", &["b.example"]);
+    let allowed = issue("allowed", &["b.example"]);
     assert_ok(&etcdctl(&member.endpoint(), ca, Some(&allowed), "get a"));
-    let outsider = issue("stranger", &["c.example"]);
-    let rejected = etcdctl(&member.endpoint(), ca, Some(&outsider), "get a");
+    let untrusted = issue("disallowed", &["c.example"]);
+    let rejected = etcdctl(&member.endpoint(), ca, Some(&untrusted), "get a");
     assert!(!rejected.status.success());
-    logged(
+    wait_for_log(
         &member,
         &["rejected connection on client endpoint", "client certificate authentication failed"],
     )
@@ -415,10 +415,10 @@ impl Load {
         let done = Arc::new(AtomicU64::new(0));
         let (stopping, count) = (Arc::clone(&stop), Arc::clone(&done));
         let task = tokio::spawn(async move {
-            let steady = Client::secure(&address, connect());
+            let long_lived = Client::secure(&address, connect());
             while !stopping.load(Ordering::Relaxed) {
                 let fresh = Client::secure(&address, connect());
-                for client in [&fresh, &steady] {
+                for client in [&fresh, &long_lived] {
                     client
                         .put("load", count.load(Ordering::Relaxed).to_string())
                         .await
@@ -455,7 +455,7 @@ async fn certificates_and_cas_rotate_under_load_without_failures() {
     let certificates = Certificates::new();
     let dir = certificates.path().to_owned();
     let old = &certificates.issuer;
-    let new = TestCa::new("new authority");
+    let new = TestCa::new("new CA");
     let old_client = certificates.client("old-client");
     let new_client = new.issue(&dir, "new-client", request("new-client"));
     let member = certificates.mtls_member().start().await;
@@ -515,7 +515,7 @@ async fn the_example_runs_as_written() {
         .output()
         .unwrap();
     assert_ok(&output);
-    let text = texts(&output);
+    let text = combined_output(&output);
     assert!(text.contains("rejected connection on client endpoint"), "{text}");
     assert!(text.contains(" to serial="), "{text}");
 }

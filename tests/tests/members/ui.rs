@@ -140,10 +140,10 @@ impl Page {
         self.click_on(Locator::XPath(&path)).await;
     }
 
-    async fn click_on(&self, place: Locator<'_>) {
+    async fn click_on(&self, locator: Locator<'_>) {
         // The element may be replaced between the search and the click.
-        eventually(&format!("{place:?} is there"), PAGE_TIMEOUT, || async {
-            let element = self.client.find(place).await;
+        eventually(&format!("{locator:?} is there"), PAGE_TIMEOUT, || async {
+            let element = self.client.find(locator).await;
             let element = element.map_err(|error| error.to_string())?;
             element.click().await.map_err(|error| error.to_string())
         })
@@ -207,7 +207,7 @@ impl Page {
 
     /// Markup in a stored value must not have become part of the page.
     async fn assert_no_injection(&self) {
-        let script = "return [document.querySelectorAll('img, iframe, object, body script').length, window.harmed ?? null]";
+        let script = "return [document.querySelectorAll('img, iframe, object, body script').length, window.injected ?? null]";
         let found = self.run(script).await;
         assert_eq!(found, json!([0, null]), "{}", self.text().await);
     }
@@ -247,7 +247,7 @@ impl Page {
 
     /// Saves a screenshot for the guide.
     async fn screenshot(&self, name: &str) {
-        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/pictures");
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/images");
         std::fs::create_dir_all(&dir).unwrap();
         let screenshot = self.client.screenshot().await.unwrap();
         std::fs::write(dir.join(format!("{name}.png")), screenshot).unwrap();
@@ -663,8 +663,8 @@ async fn the_overview_shows_the_state_of_a_live_migration() {
     within(TEST_TIMEOUT, async {
         let mut source = Member::start(Binary::Etcd).await;
         source.client().put("key", "a").await.unwrap();
-        let copy = member(&[&format!("--mirror-endpoints={}", source.endpoint())]).await;
-        let page = Page::open(&copy.endpoint()).await;
+        let mirror = member(&[&format!("--mirror-endpoints={}", source.endpoint())]).await;
+        let page = Page::open(&mirror.endpoint()).await;
         page.wait_for_text("Revisions behind: 0.").await;
         source.kill();
         page.wait_for_text("Replication from the source cluster has stalled.").await;
@@ -700,7 +700,7 @@ async fn a_follower_runs_maintenance_on_other_members() {
     .await;
 }
 
-/// Writes a key with a lease, which need not exist.
+/// Writes a key with a lease, which is granted if it does not exist.
 async fn put_with_lease(member: &Member, key: &str, value: &str, lease: i64) {
     let client = member.client();
     let mut leases = pb::lease_client::LeaseClient::new(client.channel.clone());
@@ -806,7 +806,7 @@ async fn a_key_can_be_browsed_edited_and_diffed() {
         page.click("New key").await;
         page.submit(&[("key", "/app/colour"), ("value", "fresh")])
             .await;
-        page.wait_for_text("/app/colour exists already. Nothing was written.")
+        page.wait_for_text("/app/colour already exists. Nothing was written.")
             .await;
         assert_eq!(page.run(MAY_LEAVE).await, json!(false));
         // The value is still there. This time the write is applied, but its response is lost.
@@ -923,7 +923,8 @@ async fn kubernetes_objects_are_shown_as_yaml_and_secrets_are_hidden() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn markup_in_keys_and_values_is_escaped() {
-    const MARKUP: &str = "<img src=x onerror=\"window.harmed=1\"><script>window.harmed=1</script>";
+    const MARKUP: &str =
+        "<img src=x onerror=\"window.injected=1\"><script>window.injected=1</script>";
     within(TEST_TIMEOUT, async {
         let member = member(&[]).await;
         let client = member.client();
@@ -1175,7 +1176,7 @@ async fn escape_closes_a_dialog_unless_it_has_a_typed_value() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
-async fn arrow_keys_choose_a_member_and_a_moment_in_the_plots() {
+async fn arrow_keys_select_a_member_and_a_time_in_the_plots() {
     within(TEST_TIMEOUT, async {
         let cluster = Cluster::start(Binary::MetaStore, 3).await;
         cluster.members[0].client().put("key", "a").await.unwrap();
@@ -1203,7 +1204,7 @@ async fn arrow_keys_choose_a_member_and_a_moment_in_the_plots() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
-async fn prefixes_and_keys_are_chosen_by_the_keyboard() {
+async fn prefixes_and_keys_are_selected_with_the_keyboard() {
     within(TEST_TIMEOUT, async {
         let member = member(&[]).await;
         for key in ["a/key", "b/inner/first", "b/inner/second"] {
@@ -1560,13 +1561,13 @@ async fn the_ui_is_small_and_loads_views_on_demand() {
     .await;
 }
 
-/// Takes the guide's screenshots from a member that backs a Kubernetes control plane. `METASTORE_PICTURES_OF` has
+/// Takes the guide's screenshots from a member that backs a Kubernetes control plane. `METASTORE_SCREENSHOT_URL` has
 /// its address. It needs 15 minutes of uptime to fill the plots. The system's fonts should be Inter and JetBrains Mono.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
-async fn the_guide_has_pictures_of_a_control_plane() {
-    let Ok(address) = std::env::var("METASTORE_PICTURES_OF") else {
-        eprintln!("skipped: METASTORE_PICTURES_OF names no member");
+async fn take_screenshots_for_the_guide() {
+    let Ok(address) = std::env::var("METASTORE_SCREENSHOT_URL") else {
+        eprintln!("skipped: METASTORE_SCREENSHOT_URL is not set");
         return;
     };
     within(TEST_TIMEOUT, async {

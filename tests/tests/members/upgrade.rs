@@ -67,8 +67,8 @@ async fn replace(cluster: &mut Cluster, workload: &Workload, member: usize, buil
         let snapshots = || cluster.members[other].metric("metastore_snapshots_built_total");
         // The log is retained back to the second-to-last snapshot, and further for a follower that has just
         // disconnected.
-        let enough = snapshots() + 3.0;
-        while snapshots() < enough {
+        let target_count = snapshots() + 3.0;
+        while snapshots() < target_count {
             workload.progress_at(others()).await;
         }
     }

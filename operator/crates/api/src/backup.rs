@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::scalars::QuantityText;
 use crate::shared::LocalReference;
 
-/// A backup of a cluster. Deleting this object, its namespace or the CRD leaves the artifact in the store. The
+/// A backup of a cluster. Deleting this object, its namespace or the CRD leaves the artifact in the backup store. The
 /// operator deletes both artifact and object when the schedule's retention rules no longer cover the backup, or when
 /// you set the annotation `metastore.io/expired: "true"`.
 #[derive(CustomResource, KubeSchema, Clone, Debug, Deserialize, PartialEq, Serialize)]
@@ -241,7 +241,7 @@ pub struct BackupStatus {
     /// One-word summary.
     #[serde(default)]
     pub phase: JobPhase,
-    /// Path of the artifact relative to the store's prefix.
+    /// Path of the artifact relative to the backup store's prefix.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub artifact: Option<String>,
     /// Size of the artifact.
@@ -278,7 +278,7 @@ pub struct BackupStatus {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub deletion_retry_at: Option<Time>,
     /// The conditions Ready, Reconciling, Stalled, Complete and Verified.
-    /// Deleted is false while the artifact of an expired backup cannot be deleted.
+    /// The Deleted condition is False while the artifact of an expired backup cannot be deleted.
     #[serde(default)]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,

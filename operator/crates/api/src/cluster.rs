@@ -75,7 +75,7 @@ use crate::shared::{LocalReference, RetainPolicy};
 #[x_kube(validation = Rule::new("!has(self.bootstrap.mirror) || !self.auth.enabled || has(self.auth.rootSecretRef)").message("auth.rootSecretRef must reference the root password of the source cluster").field_path(".auth.rootSecretRef"))]
 #[x_kube(validation = Rule::new("!self.auth.enabled || self.tls.peer.mode != 'Disabled'").message("auth.enabled needs TLS between members: set tls.peer.mode to Required, too").field_path(".tls.peer.mode"))]
 #[x_kube(validation = Rule::new("self.clusterDomain == oldSelf.clusterDomain").message("clusterDomain is immutable: it is part of the members' addresses").field_path(".clusterDomain"))]
-#[x_kube(validation = Rule::new("!(self.hibernated && oldSelf.hibernated && self.replicas != oldSelf.replicas)").message("replicas cannot change while the cluster hibernates: no member is running").field_path(".replicas"))]
+#[x_kube(validation = Rule::new("!(self.hibernated && oldSelf.hibernated && self.replicas != oldSelf.replicas)").message("replicas cannot change while the cluster is hibernated: no member is running").field_path(".replicas"))]
 #[x_kube(validation = Rule::new("!has(self.config.quota) || quantity(self.config.quota).compareTo(quantity(self.storage.size)) <= 0").message("config.quota must not be larger than storage.size").field_path(".config.quota"))]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterSpec {
@@ -213,10 +213,10 @@ impl ClusterSpec {
 }
 
 /// Returns a member's limits with small requests, so that the Pod fits on a node next to a member.
-fn with_small_requests(of_member: ResourceRequirements) -> ResourceRequirements {
+fn with_small_requests(member_resources: ResourceRequirements) -> ResourceRequirements {
     let requests = [("cpu", "50m"), ("memory", "64Mi")];
     let requests = requests.map(|(name, amount)| (name.to_owned(), Quantity(amount.to_owned())));
-    ResourceRequirements { requests: Some(BTreeMap::from(requests)), ..of_member }
+    ResourceRequirements { requests: Some(BTreeMap::from(requests)), ..member_resources }
 }
 
 fn default_replicas() -> i32 {
@@ -354,11 +354,11 @@ pub struct RestoreBootstrap {
     /// A completed MetaStoreBackup in the same namespace.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup_ref: Option<LocalReference>,
-    /// An artifact or a history archive in a store. No MetaStoreBackup is needed.
+    /// An artifact or a history archive in a backup store. No MetaStoreBackup is needed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub source: Option<RestoreSource>,
-    /// The latest backup in a store, or an empty cluster if there is none. Volumes retained from an earlier cluster
-    /// with this name take precedence, so the manifest in Git never has to change.
+    /// The latest backup in a backup store, or an empty cluster if there is none. Volumes retained from an earlier
+    /// cluster with this name take precedence, so the manifest in Git never has to change.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub latest_or_empty: Option<LatestBackup>,
     /// Amount added to the revision, so that clients of the old cluster never see a revision twice.
@@ -367,7 +367,7 @@ pub struct RestoreBootstrap {
     pub bump_revision: i64,
 }
 
-/// The latest backup of a cluster in a store.
+/// The latest backup of a cluster in a backup store.
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LatestBackup {
@@ -390,12 +390,12 @@ fn default_bump_revision() -> i64 {
 #[derive(KubeSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[x_kube(crates(kube_core = "::kube_core"))]
 #[x_kube(validation = Rule::new("has(self.artifact) != has(self.history)").message("exactly one of artifact and history must be set"))]
-#[x_kube(validation = Rule::new("!has(self.at) || has(self.history)").message("at needs history: an artifact is a single point in time").field_path(".at"))]
+#[x_kube(validation = Rule::new("!has(self.at) || has(self.history)").message("source.at requires source.history: an artifact is a single point in time").field_path(".at"))]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreSource {
-    /// The store to restore from.
+    /// The backup store to restore from.
     pub store: BackupStore,
-    /// Path of the artifact relative to the store's prefix, as in a backup's `status.artifact`.
+    /// Path of the artifact relative to the backup store's prefix, as in a backup's `status.artifact`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024))]
     pub artifact: Option<String>,
@@ -411,12 +411,12 @@ pub struct RestoreSource {
 
 impl RestoreSource {
     /// Returns a source for the artifact at the given path.
-    pub fn of_artifact(store: BackupStore, artifact: &str) -> Self {
+    pub fn from_artifact(store: BackupStore, artifact: &str) -> Self {
         Self { store, artifact: Some(artifact.to_owned()), history: None, at: None }
     }
 
     /// Returns the name used in messages and in the identity of a restored cluster.
-    pub fn title(&self) -> String {
+    pub fn display_name(&self) -> String {
         match (&self.history, &self.at) {
             (Some(history), Some(at)) => format!("the history of {history} at {at}"),
             (Some(history), None) => format!("the history of {history}"),
@@ -567,13 +567,12 @@ pub enum Spread {
 /// Server configuration.
 #[derive(KubeSchema, Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[x_kube(crates(kube_core = "::kube_core"))]
-#[x_kube(validation = Rule::new("self.extraConfig.all(key, !(key in ['name', 'data-dir', 'wal-dir', 'initial-cluster', 'initial-cluster-state', 'initial-cluster-token', 'initial-advertise-peer-urls', 'advertise-client-urls', 'listen-client-urls', 'listen-peer-urls', 'listen-metrics-urls', 'force-new-cluster', 'client-transport-security', 'peer-transport-security', 'discovery', 'discovery-srv']))").message("extraConfig must not name keys that the operator sets: identity, addresses, TLS and bootstrap").field_path(".extraConfig"))]
+#[x_kube(validation = Rule::new("self.extraConfig.all(key, !(key in ['name', 'data-dir', 'wal-dir', 'initial-cluster', 'initial-cluster-state', 'initial-cluster-token', 'initial-advertise-peer-urls', 'advertise-client-urls', 'listen-client-urls', 'listen-peer-urls', 'listen-metrics-urls', 'force-new-cluster', 'client-transport-security', 'peer-transport-security', 'discovery', 'discovery-srv']))").message("extraConfig must not contain keys that the operator sets: identity, addresses, TLS and bootstrap").field_path(".extraConfig"))]
 #[x_kube(validation = Rule::new("[duration(self.heartbeatInterval)].all(beat, beat + beat + beat + beat + beat <= duration(self.electionTimeout))").message("electionTimeout must be at least five heartbeats").field_path(".electionTimeout"))]
 #[serde(rename_all = "camelCase")]
 pub struct ServerConfig {
-    /// Store size above which writes are rejected. If unset or larger than the smallest volume, it is 20% of that
-    /// volume, because the files on disk can reach five times the quota. The actual volume size counts, not the
-    /// requested one.
+    /// Store size above which writes are rejected. If unset or larger than the smallest volume, the quota is 20% of
+    /// that volume's actual capacity, because the files on disk can reach five times the quota.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub quota: Option<QuantityText>,
     /// Automatic compaction by the server.
@@ -726,11 +725,11 @@ pub struct ClientTls {
     /// first, switch the clients, then set `Required`.
     #[serde(default)]
     pub mode: ClientTlsMode,
-    /// Whether clients must present a certificate signed by the CA. Plaintext clients (`Permissive`) cannot.
+    /// Whether clients must present a certificate signed by the CA. Applies only to TLS connections.
     #[serde(default)]
     pub client_auth: bool,
     /// Additional subject alternative names for the server certificate, such as a load balancer's name or address.
-    /// Does not apply to `secrets`. Mutable; members reload the certificate without a restart.
+    /// Ignored with `issuer.secrets`. Mutable; members reload the certificate without a restart.
     #[serde(default)]
     #[schemars(length(max = 64))]
     pub alt_names: Vec<String>,
@@ -782,10 +781,10 @@ pub struct PeerTls {
 pub enum TlsMode {
     /// Plaintext only.
     Disabled,
-    /// Members accept both, and dial in plaintext. Internal to the operator; not valid in a spec.
+    /// Members accept plaintext and TLS, and dial in plaintext. Internal to the operator; not valid in a spec.
     #[schemars(skip)]
     Allowed,
-    /// Members accept both, and dial with TLS. Internal to the operator; not valid in a spec.
+    /// Members accept plaintext and TLS, and dial with TLS. Internal to the operator; not valid in a spec.
     #[schemars(skip)]
     Preferred,
     /// TLS only.
@@ -835,7 +834,7 @@ pub struct TlsIssuer {
     pub operator_ca: Option<OperatorCa>,
     /// Your own Secrets with `tls.crt`, `tls.key` and `ca.crt`. You are responsible for renewal.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub secrets: Option<GivenSecrets>,
+    pub secrets: Option<ProvidedSecrets>,
 }
 
 /// A cert-manager issuer.
@@ -891,7 +890,7 @@ impl Default for OperatorCa {
 /// User-provided Secrets.
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct GivenSecrets {
+pub struct ProvidedSecrets {
     /// Secret with the server certificate, which must be valid for the Service and member names.
     #[schemars(length(min = 1, max = 253))]
     pub server: String,
@@ -949,9 +948,9 @@ pub struct MemberReplacement {
     /// How long a member may be down before it is replaced. Also the timeout for a new member's Pod to start.
     #[serde(default = "default_unhealthy_after")]
     pub unhealthy_after: DurationText,
-    /// How long a member may stay slow before it is replaced. It is slow if, at every check, it lags by more than
-    /// 50000 log entries or takes over a second to report its status, while the other voters do not. The new member is
-    /// added first. `0s` disables this.
+    /// How long a member may stay slow before it is replaced. A member is slow if, at every check, it lags by more
+    /// than 50000 log entries or takes over a second to report its status, while the other voters do not. The new
+    /// member is added first. `0s` disables this.
     #[serde(default = "default_slow_after")]
     pub slow_after: DurationText,
     /// How long a learner may take to catch up, or a member to repair its storage, before it is replaced.
@@ -1067,7 +1066,7 @@ pub struct DefragSpec {
     #[serde(default = "default_when_free_percent")]
     #[schemars(range(min = 0, max = 100))]
     pub when_free_percent: u32,
-    /// Minimum number of free bytes that is also required.
+    /// Defragment only if at least this many bytes of the database are free.
     #[serde(default = "default_min_free")]
     pub min_free_bytes: QuantityText,
 }
@@ -1114,7 +1113,7 @@ pub enum ServiceType {
 #[derive(JsonSchema, Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct PdbSpec {
-    /// Whether to create it. It protects the quorum during node drains. Never created for a single member.
+    /// Whether to create a PodDisruptionBudget, which protects the quorum during drains. Ignored for a single member.
     #[serde(default = "default_true")]
     pub enabled: bool,
 }
@@ -1129,7 +1128,7 @@ impl Default for PdbSpec {
 #[derive(JsonSchema, Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct NetworkPolicySpec {
-    /// Whether to create it. If the network enforces policies, only members can then reach the peer port, 2380.
+    /// Whether to create a NetworkPolicy. If the network plugin enforces it, only members can reach the peer port.
     #[serde(default = "default_true")]
     pub enabled: bool,
     /// Labels of the client Pods in this namespace. If set, only these Pods, members, backups and the operator can

@@ -191,7 +191,7 @@ pub enum MemberState {
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct OperationStatus {
-    /// The reason of the Progressing condition.
+    /// Type of the operation. Matches the `reason` of the Progressing condition.
     #[serde(rename = "type")]
     pub operation: String,
     /// The current step.
@@ -233,12 +233,12 @@ pub struct MirrorStatus {
 /// Which cluster is authoritative.
 #[derive(JsonSchema, Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub enum MirrorPhase {
-    /// The source cluster.
+    /// The source cluster is authoritative.
     #[default]
     Mirroring,
     /// The cutover is in progress, and writes are paused.
     CuttingOver,
-    /// This cluster.
+    /// This cluster is authoritative.
     Authoritative,
 }
 

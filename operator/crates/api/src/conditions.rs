@@ -14,19 +14,19 @@ pub const ALL_MEMBERS_READY: &str = "AllMembersReady";
 pub const ALL_MEMBERS_UPDATED: &str = "AllMembersUpdated";
 /// All responding members report the original cluster ID.
 pub const CLUSTER_ID_CONSISTENT: &str = "ClusterIDConsistent";
-/// No storage is corrupt, no alarm is active, and there is headroom.
+/// No storage is corrupt, no alarm is active, and the database is not near its quota.
 pub const STORAGE_HEALTHY: &str = "StorageHealthy";
-/// The last backup is recent and verified, and so is the history.
+/// The last backup and the history archive are recent and verified.
 pub const BACKUP_HEALTHY: &str = "BackupHealthy";
-/// Handshakes succeed and no certificate expires soon.
+/// TLS handshakes succeed and no certificate expires soon.
 pub const CERTIFICATES_READY: &str = "CertificatesReady";
 /// Reconciliation is paused.
 pub const PAUSED: &str = "Paused";
-/// A backup: the artifact and its manifest are in the store.
+/// Backups only: the artifact and its manifest are in the backup store.
 pub const COMPLETE: &str = "Complete";
-/// A backup: a test restore produced the same hash as the live data.
+/// Backups only: a test restore produced the same hash as the live data.
 pub const VERIFIED: &str = "Verified";
-/// An expired backup: the artifact is deleted. Only ever false, because the object is deleted right after the artifact.
+/// Expired backups only: False while the artifact cannot be deleted. Never True, because the object is deleted next.
 pub const DELETED: &str = "Deleted";
 /// No node or zone holds a quorum.
 pub const MEMBERS_SPREAD: &str = "MembersSpread";

@@ -22,11 +22,11 @@ const HEADER: &str =
 pub fn definitions() -> Vec<CustomResourceDefinition> {
     // Derived names must fit Kubernetes' limit of 63 characters.
     let limits = [
-        (MetaStoreCluster::crd(), 46, "the names of members begin"),
-        (MetaStoreBackup::crd(), 56, "the names of Jobs begin"),
-        (MetaStoreBackupSchedule::crd(), 41, "the names of backups begin"),
+        (MetaStoreCluster::crd(), 46, "member"),
+        (MetaStoreBackup::crd(), 56, "Job"),
+        (MetaStoreBackupSchedule::crd(), 41, "backup"),
     ];
-    let limited = limits.map(|(definition, max, why)| with_name_limit(definition, max, why));
+    let limited = limits.map(|(definition, max, child)| with_name_limit(definition, max, child));
     let others = [MetaStoreTask::crd(), MetaStoreUser::crd()];
     let all = limited.into_iter().chain(others);
     all.map(with_default_status).map(without_unknown_formats).collect()
@@ -34,13 +34,13 @@ pub fn definitions() -> Vec<CustomResourceDefinition> {
 
 fn with_name_limit(
     mut definition: CustomResourceDefinition,
-    characters_max: usize,
-    why: &str,
+    max_length: usize,
+    child: &str,
 ) -> CustomResourceDefinition {
     let rule = ValidationRule {
-        rule: format!("self.metadata.name.size() <= {characters_max}"),
+        rule: format!("self.metadata.name.size() <= {max_length}"),
         message: Some(format!(
-            "the name must not be longer than {characters_max} characters: {why} with it"
+            "the name must not be longer than {max_length} characters: it prefixes {child} names"
         )),
         ..ValidationRule::default()
     };
@@ -53,7 +53,7 @@ fn with_name_limit(
     definition
 }
 
-/// kstatus treats an object without a status as ready, so `helm install --wait` would return too early.
+/// Sets a default status. Without one, kstatus treats a new object as ready, and `helm install --wait` returns early.
 fn with_default_status(mut definition: CustomResourceDefinition) -> CustomResourceDefinition {
     let schemas = definition.spec.versions.iter_mut().filter_map(|version| {
         version.schema.as_mut()?.open_api_v3_schema.as_mut()?.properties.as_mut()?.get_mut("status")
@@ -66,7 +66,7 @@ fn with_default_status(mut definition: CustomResourceDefinition) -> CustomResour
 
 /// Drops the `uint*` formats, which Kubernetes warns about. `minimum` already expresses the constraint.
 fn without_unknown_formats(definition: CustomResourceDefinition) -> CustomResourceDefinition {
-    fn clean(value: &mut Value) {
+    fn strip_formats(value: &mut Value) {
         match value {
             Value::Object(fields) => {
                 if fields
@@ -76,15 +76,15 @@ fn without_unknown_formats(definition: CustomResourceDefinition) -> CustomResour
                 {
                     fields.remove("format");
                 }
-                fields.values_mut().for_each(clean);
+                fields.values_mut().for_each(strip_formats);
             }
-            Value::Array(values) => values.iter_mut().for_each(clean),
+            Value::Array(values) => values.iter_mut().for_each(strip_formats),
             _ => {}
         }
     }
     let mut value = serde_json::to_value(&definition).expect("definitions are plain data");
-    clean(&mut value);
-    serde_json::from_value(value).expect("a definition without a format is one")
+    strip_formats(&mut value);
+    serde_json::from_value(value).expect("removing a format keeps the CRD valid")
 }
 
 /// Returns the path, relative to the repository root, and the contents of each generated file.
@@ -116,7 +116,7 @@ fn values_schema() -> String {
     // The chart sets `clusterRef` itself.
     schedule["properties"]["clusterRef"] = json!(false);
     schedule["required"] = json!(["schedule", "store"]);
-    let texts = json!({"type": "object", "additionalProperties": {"type": "string"}});
+    let string_map = json!({"type": "object", "additionalProperties": {"type": "string"}});
     let schema = json!({
         "$schema": "http://json-schema.org/draft-07/schema#",
         "$comment": "Generated from operator/crates/api by `make fix`; a test fails when it is stale.",
@@ -125,8 +125,8 @@ fn values_schema() -> String {
         "properties": {
             "global": {"type": "object"},
             "name": {"type": "string", "pattern": "^([a-z0-9]([-a-z0-9]{0,44}[a-z0-9])?)?$"},
-            "labels": texts,
-            "annotations": texts,
+            "labels": string_map,
+            "annotations": string_map,
             "spec": spec_of("MetaStoreCluster"),
             "backups": {"type": "object", "additionalProperties": schedule},
             "test": {
@@ -144,12 +144,12 @@ fn values_schema() -> String {
 fn strict(schema: &Value) -> Value {
     match schema {
         Value::Object(fields) => {
-            let is_ours = |key: &str| {
+            let is_retained = |key: &str| {
                 !key.starts_with("x-kubernetes-")
                     && !["description", "default", "format", "nullable"].contains(&key)
             };
             let mut strict_schema = serde_json::Map::new();
-            for (key, value) in fields.iter().filter(|(key, _)| is_ours(key)) {
+            for (key, value) in fields.iter().filter(|(key, _)| is_retained(key)) {
                 let value = match (key.as_str(), value) {
                     // These keys are field names, not schema keywords.
                     ("properties", Value::Object(properties)) => {
@@ -171,7 +171,6 @@ fn strict(schema: &Value) -> Value {
     }
 }
 
-/// Renders the API reference.
 fn reference_page() -> String {
     let mut page = String::from(
         "<!-- Generated from operator/crates/api by `make fix`; a test fails when it is stale. -->
@@ -198,14 +197,14 @@ The kinds of `metastore.io/v1alpha1`, field by field. `kubectl explain metastore
             write_line(&mut page, &format!("\n### {kind}: {part}\n"));
             write_line(&mut page, "| Field | Type | Default | Description |\n|---|---|---|---|");
             write_fields(&mut page, schema, "");
-            let rules = rules_below(schema, part);
+            let rules = collect_rules(schema, part);
             if !rules.is_empty() {
                 write_line(
                     &mut page,
                     "\nThe API server rejects an object that violates any of these rules:\n",
                 );
-                for (place, message) in rules {
-                    write_line(&mut page, &format!("* `{place}`: {message}."));
+                for (field_path, message) in rules {
+                    write_line(&mut page, &format!("* `{field_path}`: {message}."));
                 }
             }
         }
@@ -236,9 +235,9 @@ fn write_fields(page: &mut String, schema: &Value, prefix: &str) {
         let description = text(field, "description").replace('\n', " ").replace('|', "\\|");
         write_line(page, &format!("| `{path}` | {kind} | {default} | {description} |"));
         // Built-in types are documented by Kubernetes.
-        let is_foreign =
+        let is_builtin =
             ["resources", "affinity", "tolerations", "conditions"].contains(&name.as_str());
-        if let Some(inner) = inner.filter(|_| !is_foreign) {
+        if let Some(inner) = inner.filter(|_| !is_builtin) {
             let separator = if text(field, "type") == "array" { "[]." } else { "." };
             write_fields(page, inner, &format!("{path}{separator}"));
         }
@@ -264,24 +263,22 @@ fn type_of(field: &Value) -> (String, Option<&Value>) {
         "string" if text(field, "pattern").contains("(ms|s|m|h)") => ("duration".to_owned(), None),
         "string" if text(field, "pattern").contains("Ki|Mi") => ("quantity".to_owned(), None),
         "string" if text(field, "format") == "date-time" => ("time".to_owned(), None),
-        "string" => ("string".to_owned(), None),
-        "boolean" => ("boolean".to_owned(), None),
         other => (other.to_owned(), None),
     }
 }
 
-fn rules_below(schema: &Value, place: &str) -> Vec<(String, String)> {
+fn collect_rules(schema: &Value, field_path: &str) -> Vec<(String, String)> {
     let mut rules: Vec<_> = schema["x-kubernetes-validations"]
         .as_array()
         .into_iter()
         .flatten()
-        .map(|rule| (place.to_owned(), text(rule, "message").to_owned()))
+        .map(|rule| (field_path.to_owned(), text(rule, "message").to_owned()))
         .collect();
     for (name, field) in schema["properties"].as_object().into_iter().flatten() {
-        rules.extend(rules_below(field, &format!("{place}.{name}")));
+        rules.extend(collect_rules(field, &format!("{field_path}.{name}")));
     }
     if schema["items"].is_object() {
-        rules.extend(rules_below(&schema["items"], &format!("{place}[]")));
+        rules.extend(collect_rules(&schema["items"], &format!("{field_path}[]")));
     }
     rules
 }

@@ -20,7 +20,7 @@ pub(crate) const RESTORE_POINT_PATTERN: &str =
 #[serde(rename_all = "camelCase")]
 pub struct HistorySpec {
     /// Where the archive is stored: under `<prefix>/<namespace>/<cluster>/history`, always compressed. Several Pods
-    /// mount a `pvc` at once, so it must be ReadWriteMany or local. Changing the store starts a new archive.
+    /// mount a `pvc` at once, so it must be ReadWriteMany or local. Changing this field starts a new archive.
     pub store: BackupStore,
     /// How long changes are retained. At least `1h`.
     #[serde(default = "default_retention")]
@@ -78,7 +78,7 @@ pub struct HistoryStatus {
     /// Why the last test restore failed, if it did.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub verification_error: Option<String>,
-    /// Set while no archiver reports a restorable history: the time at which this began.
+    /// Start of the current period in which no archiver has reported a restorable history. Otherwise unset.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unknown_since: Option<Time>,
 }
@@ -116,7 +116,7 @@ pub struct UndoTask {
     #[serde(default)]
     #[schemars(length(max = 32), inner(length(min = 1, max = 253)))]
     pub only: Vec<String>,
-    /// Also reverts existing keys to their values at that point. Nothing is deleted.
+    /// Also reverts existing keys to their values at the restore point. Nothing is deleted.
     #[serde(default)]
     pub overwrite: bool,
     /// The protected Kubernetes objects that may be deleted: `claims`, `volumes`, `namespaces`, `crds`, `nodes`, `finalizers`.
@@ -129,7 +129,7 @@ pub struct UndoTask {
     /// Also writes Kubernetes objects that cannot be checked, usually because they are encrypted.
     #[serde(default)]
     pub with_unchecked: bool,
-    /// Also changes and deletes keys to match that point exactly. By default, only missing keys are written.
+    /// Also changes and deletes keys to match the restore point exactly. By default, only missing keys are written.
     #[serde(default)]
     pub exact: bool,
     /// Only reports the plan in `status.undo`, without writing any keys.
@@ -157,8 +157,8 @@ pub struct UndoTask {
 impl UndoTask {
     /// Returns the arguments of `metastore-history undo`.
     pub fn arguments(&self) -> Vec<String> {
-        let list = |flag: &str, words: &[String]| {
-            (!words.is_empty()).then(|| format!("--{flag}={}", words.join(",")))
+        let list = |flag: &str, values: &[String]| {
+            (!values.is_empty()).then(|| format!("--{flag}={}", values.join(",")))
         };
         let flags = [
             Some(self.target.clone()),

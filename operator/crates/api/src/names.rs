@@ -22,9 +22,9 @@ pub const CLUSTER_METRIC_LABEL: &str = "metastore_cluster";
 pub const PAUSED_ANNOTATION: &str = "metastore.io/paused";
 /// Annotation in `spec.pods.annotations` of a cluster: a new value restarts all members.
 pub const RESTARTED_ANNOTATION: &str = "metastore.io/restarted-at";
-/// Annotation on a volume claim: its member has required peer TLS. It outlives the identity ConfigMap.
+/// Annotation on a volume claim: peer TLS was `Required`. Preserves that fact if the identity ConfigMap is lost.
 pub const PEER_TLS_ANNOTATION: &str = "metastore.io/requires-peer-tls";
-/// Annotation on a volume claim: the spec named no storage class, so it has the Kubernetes default.
+/// Annotation on a volume claim: the spec named no storage class, so the claim uses the default class.
 pub const DEFAULT_CLASS_ANNOTATION: &str = "metastore.io/default-storage-class";
 /// Annotation on a schedule: a new value starts one backup now.
 pub const RUN_NOW_ANNOTATION: &str = "metastore.io/run-now";
@@ -33,7 +33,7 @@ pub const EXPIRED_ANNOTATION: &str = "metastore.io/expired";
 /// Annotation on a task: the UID of the object when it started. Restoring a namespace preserves annotations, but
 /// neither the status nor the UID.
 pub const STARTED_ANNOTATION: &str = "metastore.io/started-as";
-/// Annotation on a backup that is stored or has failed: a copy of its status, for the same reason.
+/// Annotation on a stored or failed backup: a copy of its status, which would be lost in a namespace restore.
 pub const OUTCOME_ANNOTATION: &str = "metastore.io/outcome";
 /// Annotation on a member's StatefulSet: hash of the template it was made from.
 pub const TEMPLATE_HASH_ANNOTATION: &str = "metastore.io/template-hash";
@@ -91,12 +91,12 @@ pub fn identity(cluster: &str) -> String {
 }
 
 /// The Secret with the operator-managed CA for client connections.
-pub fn authority_secret(cluster: &str) -> String {
+pub fn ca_secret(cluster: &str) -> String {
     format!("{cluster}-ca")
 }
 
 /// The Secret with the operator-managed peer CA.
-pub fn peer_authority_secret(cluster: &str) -> String {
+pub fn peer_ca_secret(cluster: &str) -> String {
     format!("{cluster}-peer-ca")
 }
 
@@ -129,7 +129,7 @@ pub fn operator_secret(cluster: &str) -> String {
     format!("{cluster}-operator")
 }
 
-/// See [`operator_secret`].
+/// Key of the last applied root password in the [`operator_secret`].
 pub const ROOT_PASSWORD_KEY: &str = "rootPassword";
 
 /// The Secret with the name and password of a MetaStoreUser.
@@ -147,7 +147,7 @@ pub fn pod(member: &str) -> String {
     format!("{member}-0")
 }
 
-/// The host name of a member: short without a cluster domain, so that any domain works.
+/// The host name of a member. If `cluster_domain` is empty, the name ends in `.svc`, which resolves in any cluster.
 pub fn member_host(member: &str, cluster: &str, namespace: &str, cluster_domain: &str) -> String {
     let short = format!("{}.{}.{namespace}.svc", pod(member), peer_service(cluster));
     match cluster_domain {

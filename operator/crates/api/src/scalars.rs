@@ -32,7 +32,8 @@ impl DurationText {
             total = total.checked_add(Duration::try_from_secs_f64(number * unit_seconds).ok()?)?;
             rest = &rest[unit_len..];
         }
-        Some(total)
+        // Go's maximum, about 292 years. It can be added to any current time without overflow.
+        Some(total.min(Duration::from_nanos(i64::MAX.unsigned_abs())))
     }
 
     /// Returns the duration, or `default` if it is invalid.
@@ -75,7 +76,7 @@ impl QuantityText {
     }
 
     /// Formats a byte count, in mebibytes if it divides evenly.
-    pub fn of_bytes(bytes: u64) -> Self {
+    pub fn from_bytes(bytes: u64) -> Self {
         const MEBIBYTE: u64 = 1 << 20;
         Self(match bytes % MEBIBYTE {
             0 => format!("{}Mi", bytes / MEBIBYTE),
@@ -136,13 +137,14 @@ mod tests {
 
     #[test]
     fn go_duration_syntax_is_parsed() {
-        let read = |text: &str| DurationText::from(text).parse();
-        assert_eq!(read("100ms"), Some(Duration::from_millis(100)));
-        assert_eq!(read("1h30m"), Some(Duration::from_secs(5400)));
-        assert_eq!(read("1.5s"), Some(Duration::from_millis(1500)));
-        assert_eq!(read("5"), None);
-        assert_eq!(read("5 m"), None);
-        assert_eq!(read("99999999999999999999999h"), None);
+        let parse = |text: &str| DurationText::from(text).parse();
+        assert_eq!(parse("100ms"), Some(Duration::from_millis(100)));
+        assert_eq!(parse("1h30m"), Some(Duration::from_secs(5400)));
+        assert_eq!(parse("1.5s"), Some(Duration::from_millis(1500)));
+        assert_eq!(parse("99999999h"), parse("9999999h"));
+        assert_eq!(parse("5"), None);
+        assert_eq!(parse("5 m"), None);
+        assert_eq!(parse("99999999999999999999999h"), None);
     }
 
     #[test]
@@ -157,7 +159,7 @@ mod tests {
 
     #[test]
     fn byte_counts_are_formatted_as_mebibytes_when_exact() {
-        assert_eq!(QuantityText::of_bytes(96 << 20).0, "96Mi");
-        assert_eq!(QuantityText::of_bytes(1_000_000_000).0, "1000000000");
+        assert_eq!(QuantityText::from_bytes(96 << 20).0, "96Mi");
+        assert_eq!(QuantityText::from_bytes(1_000_000_000).0, "1000000000");
     }
 }

@@ -82,8 +82,8 @@ pub struct TaskSpec {
 }
 
 impl TaskSpec {
-    /// Whether the task changes data or its ownership, and is therefore kept as a record.
-    pub fn is_kept(&self) -> bool {
+    /// Whether the task is kept as a record, because it changes data or which cluster is authoritative.
+    pub fn is_exempt_from_ttl(&self) -> bool {
         self.restore_in_place.is_some()
             || self.recover_quorum.is_some()
             || self.cutover.is_some()
@@ -180,10 +180,10 @@ pub struct RestoreInPlaceTask {
     /// A completed MetaStoreBackup in the same namespace.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup_ref: Option<LocalReference>,
-    /// An artifact or a history archive in a store. No MetaStoreBackup is needed.
+    /// An artifact or a history archive in a backup store. No MetaStoreBackup is needed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub source: Option<RestoreSource>,
-    /// Backs up the current data to the same store first. Skipped without a quorum.
+    /// Backs up the current data to the same backup store first. Skipped without a quorum.
     #[serde(default = "default_safety_backup")]
     pub safety_backup: bool,
 }

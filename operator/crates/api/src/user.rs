@@ -95,7 +95,7 @@ pub enum Access {
     Read,
     /// Write and delete.
     Write,
-    /// Both.
+    /// Read, write and delete.
     ReadWrite,
 }
 
@@ -128,9 +128,9 @@ pub struct UserStatus {
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct AppliedPassword {
-    /// Resource version of the Secret it came from.
+    /// Resource version of the Secret that held the password.
     pub secret_version: String,
-    /// Cluster ID. A restored cluster has a new ID, and the passwords from the backup.
+    /// ID of the cluster that the password was applied to. A restore changes the ID and reverts the passwords.
     #[serde(rename = "clusterID")]
     pub cluster_id: String,
 }

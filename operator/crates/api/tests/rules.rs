@@ -12,7 +12,6 @@ use serde_json::{Value, json};
 /// A test case for one rule.
 struct Case {
     kind: &'static str,
-    /// The prefix of the rule's message.
     message_prefix: &'static str,
     /// The old spec, for transition rules.
     old: Option<Value>,
@@ -21,7 +20,7 @@ struct Case {
 }
 
 /// A rule that does not depend on the old object.
-fn always(
+fn rule_case(
     kind: &'static str,
     message_prefix: &'static str,
     accepted: Value,
@@ -30,8 +29,7 @@ fn always(
     Case { kind, message_prefix, old: None, accepted, rejected }
 }
 
-/// A transition rule.
-fn change(
+fn transition_case(
     kind: &'static str,
     message_prefix: &'static str,
     old: Value,
@@ -69,216 +67,221 @@ fn cases() -> Vec<Case> {
     let bootstrap_from = |source: Value| json!({"bootstrap": {"restore": {"source": source}}});
     let restore_from = |source: Value| json!({"clusterRef": a, "restoreInPlace": {"acceptDataLoss": "1", "source": source}});
     let point_in_time = || json!({"store": claim, "history": "n/c", "at": "7"});
-    let nothing = || json!({"store": claim});
+    let store_only = || json!({"store": claim});
     let artifact_at = || json!({"store": claim, "artifact": "x", "at": "7"});
     vec![
-        always(
+        rule_case(
             CLUSTER,
             "retention must be at least",
             history("retention", "1h"),
             history("retention", "59m"),
         ),
-        always(CLUSTER, "interval must be", history("interval", "1s"), history("interval", "61s")),
-        always(
+        rule_case(
+            CLUSTER,
+            "interval must be",
+            history("interval", "1s"),
+            history("interval", "61s"),
+        ),
+        rule_case(
             CLUSTER,
             "exactly one of artifact and",
             bootstrap_from(point_in_time()),
-            bootstrap_from(nothing()),
+            bootstrap_from(store_only()),
         ),
-        always(
+        rule_case(
             CLUSTER,
-            "at needs history",
+            "source.at requires source.history",
             bootstrap_from(point_in_time()),
             bootstrap_from(artifact_at()),
         ),
-        always(
+        rule_case(
             TASK,
             "exactly one of artifact and",
             restore_from(point_in_time()),
-            restore_from(nothing()),
+            restore_from(store_only()),
         ),
-        always(
+        rule_case(
             TASK,
-            "at needs history",
+            "source.at requires source.history",
             restore_from(point_in_time()),
             restore_from(artifact_at()),
         ),
-        always(
+        rule_case(
             CLUSTER,
             "the name must not be longer than 46",
             named(json!({}), 46),
             named(json!({}), 47),
         ),
-        always(
+        rule_case(
             BACKUP,
             "the name must not be longer than 56",
             named(json!({"clusterRef": a, "store": claim}), 56),
             named(json!({"clusterRef": a, "store": claim}), 57),
         ),
-        always(
+        rule_case(
             SCHEDULE,
             "the name must not be longer than 41",
             named(nightly(&a, &claim), 41),
             named(nightly(&a, &claim), 42),
         ),
-        always(
+        rule_case(
             CLUSTER,
             "replicas must be 1, 3, 5 or 7",
             json!({"replicas": 5}),
             json!({"replicas": 4}),
         ),
-        change(
+        transition_case(
             CLUSTER,
             "bootstrap is immutable",
             json!({"bootstrap": {"restore": {"latestOrEmpty": {"store": claim}}}}),
             json!({"bootstrap": {"new": {}}, "replicas": 5}),
             json!({"bootstrap": {"restore": restore}}),
         ),
-        always(
+        rule_case(
             CLUSTER,
             "auth.enabled needs TLS between members",
             json!({"auth": {"enabled": true}}),
             json!({"auth": {"enabled": true}, "tls": {"peer": {"mode": "Disabled"}}}),
         ),
-        change(
+        transition_case(
             CLUSTER,
             "clusterDomain is immutable",
             json!({"clusterDomain": "cluster.local"}),
             json!({"clusterDomain": "cluster.local", "replicas": 5}),
             json!({"clusterDomain": "other.local"}),
         ),
-        change(
+        transition_case(
             CLUSTER,
-            "replicas cannot change while the cluster hibernates",
+            "replicas cannot change while the cluster is hibernated",
             json!({"hibernated": true, "replicas": 3}),
             json!({"hibernated": false, "replicas": 5}),
             json!({"hibernated": true, "replicas": 5}),
         ),
-        always(
+        rule_case(
             CLUSTER,
             "config.quota must not be larger than storage.size",
             json!({"config": {"quota": "10Gi"}, "storage": {"size": "10Gi"}}),
             json!({"config": {"quota": "11Gi"}, "storage": {"size": "10Gi"}}),
         ),
-        always(
+        rule_case(
             CLUSTER,
             "exactly one of new, restore and mirror",
             json!({"bootstrap": {"mirror": {"endpoints": ["http://etcd-0.etcd:2379"]}}}),
             json!({"bootstrap": {"new": {}, "restore": restore}}),
         ),
-        always(
+        rule_case(
             CLUSTER,
             "auth.rootSecretRef must reference the root password",
             json!({"bootstrap": {"mirror": {"endpoints": ["x"]}}, "auth": {"enabled": true, "rootSecretRef": a}}),
             json!({"bootstrap": {"mirror": {"endpoints": ["x"]}}, "auth": {"enabled": true}}),
         ),
-        always(
+        rule_case(
             CLUSTER,
             "exactly one of backupRef, source and latestOrEmpty",
             json!({"bootstrap": {"restore": {"source": source}}}),
             json!({"bootstrap": {"restore": {"source": source, "backupRef": {"name": "b"}}}}),
         ),
-        always(
+        rule_case(
             TASK,
             "expiresAt must be set",
             json!({"clusterRef": a, "undo": {"target": "key=a", "expiresAt": "2026-12-26T12:00:00Z"}}),
             json!({"clusterRef": a, "undo": {"target": "key=a"}}),
         ),
-        always(
+        rule_case(
             CLUSTER,
             "autoGrow.maxSize must not be smaller than size",
             json!({"storage": {"size": "10Gi", "autoGrow": {"maxSize": "10Gi"}}}),
             json!({"storage": {"size": "10Gi", "autoGrow": {"maxSize": "9Gi"}}}),
         ),
-        always(
+        rule_case(
             CLUSTER,
-            "extraConfig must not name keys",
+            "extraConfig must not contain keys",
             json!({"config": {"extraConfig": {"max-txn-ops": "256"}}}),
             json!({"config": {"extraConfig": {"initial-cluster": "a=http://a:2380"}}}),
         ),
-        always(
+        rule_case(
             CLUSTER,
             "electionTimeout must be at least five heartbeats",
             json!({"config": {"heartbeatInterval": "200ms", "electionTimeout": "1s"}}),
             json!({"config": {"heartbeatInterval": "201ms", "electionTimeout": "1s"}}),
         ),
-        always(
+        rule_case(
             CLUSTER,
             "retention must be a number without a unit when mode is Revision",
             json!({"config": {"compaction": {"mode": "Revision", "retention": "10000"}}}),
             json!({"config": {"compaction": {"mode": "Revision", "retention": "1h"}}}),
         ),
-        always(
+        rule_case(
             CLUSTER,
             "issuer must be set when clients use TLS",
             json!({"tls": {"client": {"mode": "Required"}, "issuer": operator_ca}}),
             json!({"tls": {"client": {"mode": "Required"}}}),
         ),
-        change(
+        transition_case(
             CLUSTER,
             "peer.mode cannot go back to Disabled",
             json!({"tls": {"peer": {"mode": "Required"}}}),
             json!({"tls": {"peer": {"mode": "Required"}, "renewBefore": "24h"}}),
             json!({"tls": {"peer": {"mode": "Disabled"}}}),
         ),
-        change(
+        transition_case(
             CLUSTER,
             "change mode between Disabled and Required in two steps",
             json!({"tls": {"issuer": operator_ca, "client": {"mode": "Disabled"}}}),
             json!({"tls": {"issuer": operator_ca, "client": {"mode": "Permissive"}}}),
             json!({"tls": {"issuer": operator_ca, "client": {"mode": "Required"}}}),
         ),
-        always(
+        rule_case(
             CLUSTER,
             "exactly one of certManager, operatorCA and secrets",
             json!({"tls": {"issuer": {"certManager": {"issuerRef": a}}}}),
             json!({"tls": {"issuer": {"certManager": {"issuerRef": a}, "operatorCA": {}}}}),
         ),
-        change(
+        transition_case(
             BACKUP,
             "a backup is an immutable record",
             json!({"clusterRef": a, "store": claim}),
             json!({"clusterRef": a, "store": claim}),
             json!({"clusterRef": a, "store": bucket}),
         ),
-        always(
+        rule_case(
             BACKUP,
             "exactly one of s3, gcs, azure and pvc",
             json!({"clusterRef": a, "store": bucket}),
             json!({"clusterRef": a, "store": {}}),
         ),
-        change(
+        transition_case(
             SCHEDULE,
             "clusterRef is immutable",
             nightly(&a, &claim),
             nightly(&a, &bucket),
             nightly(&b, &claim),
         ),
-        always(
+        rule_case(
             SCHEDULE,
             "exactly one of s3, gcs, azure and pvc",
             nightly(&a, &claim),
             nightly(&a, &both),
         ),
-        always(
+        rule_case(
             CLUSTER,
             "exactly one of s3, gcs, azure and pvc",
             json!({"bootstrap": {"restore": {"source": source}}}),
             json!({"bootstrap": {"restore": {"source": {"store": both, "artifact": "x"}}}}),
         ),
-        always(
+        rule_case(
             TASK,
             "exactly one of defrag, compact, moveLeader",
             json!({"clusterRef": a, "verifyConsistency": {}}),
             json!({"clusterRef": a, "defrag": {}, "compact": {}}),
         ),
-        always(
+        rule_case(
             TASK,
             "exactly one of backupRef and source",
             json!({"clusterRef": a, "restoreInPlace": {"acceptDataLoss": "1", "backupRef": b}}),
             json!({"clusterRef": a, "restoreInPlace": {"acceptDataLoss": "1"}}),
         ),
-        always(
+        rule_case(
             TASK,
             "exactly one of s3, gcs, azure and pvc",
             json!({"clusterRef": a, "restoreInPlace": {"acceptDataLoss": "1", "source": source}}),
@@ -286,27 +289,27 @@ fn cases() -> Vec<Case> {
                 "acceptDataLoss": "1", "source": {"store": both, "artifact": "x"},
             }}),
         ),
-        change(
+        transition_case(
             TASK,
             "a task is immutable",
             json!({"clusterRef": a, "compact": {"revision": 5}}),
             json!({"clusterRef": a, "compact": {"revision": 5}}),
             json!({"clusterRef": a, "compact": {"revision": 6}}),
         ),
-        change(
+        transition_case(
             USER,
             "clusterRef and name are immutable",
             json!({"clusterRef": a, "name": "x"}),
             json!({"clusterRef": a, "name": "x", "roles": ["root"]}),
             json!({"clusterRef": a, "name": "y"}),
         ),
-        always(
+        rule_case(
             USER,
             "exactly one of prefix and key",
             user_with(&json!({"access": "Read", "prefix": ""})),
             user_with(&json!({"access": "Read"})),
         ),
-        always(
+        rule_case(
             USER,
             "rangeEnd requires a key that sorts before it",
             user_with(&json!({"access": "Read", "key": "a", "rangeEnd": "b"})),
@@ -397,7 +400,6 @@ fn cluster_can_be_restored_during_peer_tls_migration() {
     }
 }
 
-/// A new rule needs a case above.
 #[test]
 fn every_rule_has_a_test_case() {
     fn collect(schema: &Value, messages: &mut BTreeSet<String>) {

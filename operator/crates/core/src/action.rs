@@ -10,8 +10,8 @@ use crate::records::{Alarm, BadTemplate, RestoreRecord};
 /// restarted once more, without the flag.
 pub const FORCED_TEMPLATE_HASH: &str = "recovering";
 
-/// Template hash prefix of a member that resets the root password on startup, followed by the Secret's version. No
-/// desired template has such a hash, so the member is restarted once more, without the password.
+/// A member that resets the root password on startup has this prefix plus the Secret's version as its template hash.
+/// No desired template has such a hash, so the member is restarted once more, without the password.
 pub const PASSWORD_HASH_PREFIX: &str = "password-";
 
 /// A single idempotent step.
@@ -32,22 +32,22 @@ pub enum Action {
     /// Update the identity ConfigMap.
     UpdateIdentity(IdentityChange),
     /// Apply the shared objects: Services, disruption budgets, configuration and so on.
-    ApplyStaticObjects,
-    /// Issue the certificates that are due, without touching anything else.
+    ApplySharedObjects,
+    /// Issue or renew the certificates that are due, without touching anything else.
     SignCertificates,
     /// Create the StatefulSet of a member.
     CreateMember {
         /// Member name.
         name: String,
-        /// What it may do if its volume is empty.
-        start: Start,
+        /// How the member starts if its volume is empty.
+        start: StartMode,
     },
     /// Rewrite a member's startup configuration without restarting it.
-    SetStart {
+    SetStartMode {
         /// Member name.
         name: String,
-        /// What it may do if its volume is empty.
-        start: Start,
+        /// How the member starts if its volume is empty.
+        start: StartMode,
         /// Member id, once known.
         member_id: Option<u64>,
     },
@@ -88,7 +88,7 @@ pub enum Action {
         deletes_claim: bool,
     },
     /// Expand a member's volume.
-    GrowClaim {
+    ExpandVolume {
         /// Member name.
         name: String,
         /// The new size.
@@ -172,15 +172,14 @@ pub enum Action {
     DeleteData,
 }
 
-/// Shorthand constructors for the rules.
 impl Action {
-    pub(crate) fn create_member(name: &str, start: Start) -> Self {
+    pub(crate) fn create_member(name: &str, start: StartMode) -> Self {
         let name = name.to_owned();
         Self::CreateMember { name, start }
     }
 
-    pub(crate) fn set_start(name: &str, start: Start, member_id: Option<u64>) -> Self {
-        Self::SetStart { name: name.to_owned(), start, member_id }
+    pub(crate) fn set_start_mode(name: &str, start: StartMode, member_id: Option<u64>) -> Self {
+        Self::SetStartMode { name: name.to_owned(), start, member_id }
     }
 
     pub(crate) fn roll(name: &str) -> Self {
@@ -198,9 +197,9 @@ impl Action {
         Self::RemoveMember { id, name }
     }
 
-    pub(crate) fn grow_claim(name: &str, bytes: u64) -> Self {
+    pub(crate) fn expand_volume(name: &str, bytes: u64) -> Self {
         let name = name.to_owned();
-        Self::GrowClaim { name, bytes }
+        Self::ExpandVolume { name, bytes }
     }
 
     pub(crate) fn defragment(name: &str) -> Self {
@@ -217,16 +216,14 @@ impl Action {
         let result = result.into();
         Self::task(name, TaskStep::Finish { phase, result })
     }
-}
 
-impl Action {
-    /// Whether failures are retried with exponential backoff. Members can serve without any of these actions. Those
-    /// that write objects may be rejected by a webhook, and the rest are expensive for a member.
+    /// Whether failures are retried with exponential backoff. True for actions that availability does not depend on,
+    /// and that an admission webhook may reject or that are expensive for a member.
     pub fn backs_off_on_failure(&self) -> bool {
         matches!(
             self,
-            Self::ApplyStaticObjects
-                | Self::GrowClaim { .. }
+            Self::ApplySharedObjects
+                | Self::ExpandVolume { .. }
                 | Self::VerifyHistory
                 | Self::CompactForSpace { .. }
                 | Self::Defragment { .. }
@@ -267,18 +264,18 @@ impl Action {
                 IdentityChange::RestoreStarted(_) | IdentityChange::Rebootstrap(_),
             )
             // Bootstrapping is the most dangerous action of all: it creates an empty cluster.
-            | Self::CreateMember { start: Start::Bootstrap, .. }
+            | Self::CreateMember { start: StartMode::Bootstrap, .. }
             | Self::CreateIdentity { .. } => true,
-            Self::Task { step, .. } => !matches!(step, TaskStep::Finish { .. } | TaskStep::FinishUndo { .. } | TaskStep::Begin | TaskStep::Note(_)),
+            Self::Task { step, .. } => !matches!(step, TaskStep::Finish { .. } | TaskStep::FinishUndo { .. } | TaskStep::Begin | TaskStep::ReportProgress(_)),
             Self::Wait(_)
             | Self::AdoptIdentity { .. }
             | Self::UpdateIdentity(_)
-            | Self::ApplyStaticObjects
+            | Self::ApplySharedObjects
             | Self::SignCertificates
             | Self::CreateMember { .. }
-            | Self::SetStart { .. }
+            | Self::SetStartMode { .. }
             | Self::Scale { .. }
-            | Self::GrowClaim { .. }
+            | Self::ExpandVolume { .. }
             | Self::AddLearner { .. }
             | Self::Promote { .. }
             | Self::UpdatePeerUrl { .. }
@@ -293,7 +290,7 @@ impl Action {
 /// An update to the identity ConfigMap.
 #[derive(Clone, Debug, PartialEq)]
 pub enum IdentityChange {
-    /// The seed is serving: record its cluster id, and the effective spec as known good.
+    /// The seed member is serving: record its cluster id, and mark the effective spec as known good.
     RecordClusterId(u64),
     /// Set or clear the member that is about to be added.
     Pending(Option<String>),
@@ -312,7 +309,7 @@ pub enum IdentityChange {
     /// The keyspace was compacted at this revision.
     Compacted(i64),
     /// Quota usage has fallen to this percentage since the last compaction.
-    UsageFell(u64),
+    UsageDropped(u64),
     /// A task is about to have its first side effect.
     TaskStarted {
         /// Task name.
@@ -322,10 +319,10 @@ pub enum IdentityChange {
     },
     /// The task with this name has failed after it started.
     TaskFailed(String),
-    /// Replace this member to spread out the quorum. `None` once it is spread.
+    /// Replace this member so that no node or zone holds a quorum. `None` ends the rebalancing.
     Rebalance(Option<String>),
     /// Space reclamation has finished.
-    ReclaimEnded,
+    ReclaimFinished,
     /// All members are serving with the effective spec. The spec itself is left out because actions are logged, and
     /// users put secrets in environment variables.
     GoodSpec,
@@ -333,20 +330,20 @@ pub enum IdentityChange {
     BadTemplate(BadTemplate),
     /// An in-place restore has started: all members will be retired.
     RestoreStarted(Box<RestoreRecord>),
-    /// The old members are gone: this one bootstraps the cluster from the backup.
+    /// The old members are gone: this member bootstraps the cluster from the backup.
     Rebootstrap(String),
     /// The restored cluster is serving.
-    RestoreEnded,
+    RestoreFinished,
 }
 
-/// What a member may do when it starts with an empty volume.
+/// How a member starts if its volume is empty.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Start {
+pub enum StartMode {
     /// Bootstrap a single-member cluster.
     Bootstrap,
     /// Join the members with these names and peer URLs.
     Join(Vec<(String, String)>),
-    /// Nothing: the member refuses to start without its data.
+    /// Refuse to start without existing data.
     Run,
 }
 
@@ -381,7 +378,7 @@ pub enum TaskStep {
     /// Start the undo Job.
     StartUndo,
     /// Record that the task is running, and what it is waiting for.
-    Note(Option<String>),
+    ReportProgress(Option<String>),
     /// Record the result of an undo.
     FinishUndo {
         /// Succeeded or Failed.

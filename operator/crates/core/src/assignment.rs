@@ -1,13 +1,13 @@
 //! Assigns each cluster to a single installation of the operator.
 //!
-//! Two installations with different images would take turns restarting the members forever. So the first one keeps the
-//! cluster. A second one may request it, but only takes over if the first does not respond.
+//! Two installations with different images would take turns restarting the members forever. So the first installation
+//! holds the cluster. Another may request the cluster, but takes over only if the holder does not reject the request.
 
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// A live holder responds within this time, because it reconciles each cluster every 30 s.
-const RESPONSE_TIME: SignedDuration = SignedDuration::from_mins(3);
+const RESPONSE_TIMEOUT: SignedDuration = SignedDuration::from_mins(3);
 /// Delay before a rejected candidate tries again, in case the holder has since been uninstalled.
 const REQUEST_INTERVAL: SignedDuration = SignedDuration::from_mins(10);
 
@@ -36,7 +36,7 @@ pub struct Candidate {
 
 impl Assignment {
     /// Returns the assignment after a reconcile by `installation`, which may modify the cluster only if it
-    /// ends up as the holder. `current` is the current assignment, if any.
+    /// ends up as the holder.
     pub fn next(current: Option<&Self>, installation: &str, now: Timestamp) -> Self {
         let acquired = Self { holder: installation.to_owned(), candidate: None };
         let Some(current) = current else { return acquired };
@@ -50,7 +50,7 @@ impl Assignment {
             return next;
         }
         if let Some(candidate) = candidate {
-            let timeout = if candidate.is_refused { REQUEST_INTERVAL } else { RESPONSE_TIME };
+            let timeout = if candidate.is_refused { REQUEST_INTERVAL } else { RESPONSE_TIMEOUT };
             if now.duration_since(candidate.since) < timeout {
                 return next;
             }
@@ -66,7 +66,7 @@ impl Assignment {
     /// Returns the installation that recently requested the cluster, if any.
     pub fn other_operator(&self, now: Timestamp) -> Option<&str> {
         let candidate = self.candidate.as_ref()?;
-        let is_recent = now.duration_since(candidate.since) < REQUEST_INTERVAL + RESPONSE_TIME;
+        let is_recent = now.duration_since(candidate.since) < REQUEST_INTERVAL + RESPONSE_TIMEOUT;
         is_recent.then_some(candidate.name.as_str())
     }
 }
@@ -94,13 +94,13 @@ mod tests {
             assert!(!reconcile("second", now).0);
             assert_eq!(reconcile("first", now), (true, true));
         }
-        // The first one is uninstalled.
+        // The first operator is uninstalled.
         let gone_at = now;
         while !reconcile("second", now).0 {
             now += SignedDuration::from_mins(1);
         }
         assert!(now.duration_since(gone_at) <= SignedDuration::from_mins(14));
-        assert!(!reconcile("first", now).0, "it comes back");
+        assert!(!reconcile("first", now).0, "a reinstalled operator must not regain the cluster");
         assert!(writes < 2 * 24 * 7, "{writes} writes in a day");
     }
 }

@@ -1,4 +1,4 @@
-//! Exponential backoff for failed actions. They are skipped for a number of passes, so that later rules can act.
+//! Exponential backoff for failed actions. Each is skipped for some reconcile passes, so that later rules can act.
 
 use std::collections::BTreeMap;
 
@@ -24,8 +24,8 @@ impl Backoff {
     pub fn record_failure(&mut self, cluster: &ClusterName, action: &Action, is_permanent: bool) {
         let entries = self.0.entry(cluster.clone()).or_default();
         let index = entries.iter().position(|entry| entry.action.is_retry_of(action));
-        let before = index.map_or(0, |index| entries.swap_remove(index).failures);
-        let failures = if is_permanent { MAX_FAILURES } else { MAX_FAILURES.min(before + 1) };
+        let previous = index.map_or(0, |index| entries.swap_remove(index).failures);
+        let failures = if is_permanent { MAX_FAILURES } else { MAX_FAILURES.min(previous + 1) };
         entries.push(Entry { action: action.clone(), failures, passes_left: 1 << failures });
     }
 

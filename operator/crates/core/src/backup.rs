@@ -15,11 +15,11 @@ const JOB_INTERVAL: Duration = Duration::from_secs(15);
 /// Poll interval for changes that produce no watch event.
 const WAIT_INTERVAL: Duration = Duration::from_secs(10);
 /// Minimum delay between attempts to delete an artifact. The delay grows with the time since the first failure.
-const DELETION_RETRY_MIN: SignedDuration = SignedDuration::from_hours(1);
-/// Maximum delay between those attempts.
-const DELETION_RETRY_MAX: SignedDuration = SignedDuration::from_hours(7 * 24);
+const MIN_DELETION_BACKOFF: SignedDuration = SignedDuration::from_hours(1);
+/// Maximum delay between attempts to delete an artifact.
+const MAX_DELETION_BACKOFF: SignedDuration = SignedDuration::from_hours(7 * 24);
 /// Maximum delay before retrying a Job that the API server rejected.
-const REJECTED_RETRY_MAX: Duration = Duration::from_secs(300);
+const MAX_REJECTION_BACKOFF: Duration = Duration::from_secs(300);
 /// How many characters of the object's UID go into the artifact path.
 const UID_PREFIX_LEN: usize = 8;
 
@@ -32,13 +32,13 @@ pub struct BackupObservation {
     pub namespace: String,
     /// Object UID.
     pub uid: String,
-    /// Generation of its spec.
+    /// The object's `metadata.generation`.
     pub generation: i64,
-    /// Its status.
+    /// The current status.
     pub status: BackupStatus,
-    /// Whether its schedule's retention policy has expired it.
+    /// Whether the backup is marked as expired, and must be deleted.
     pub is_expired: bool,
-    /// The source of the data, or the reason and message why there is none.
+    /// The source of the data, or a condition reason and message if no member can be backed up.
     pub source: Result<BackupSource, (&'static str, String)>,
     /// State of the Job named by [`awaited_job`].
     pub job: JobState,
@@ -63,7 +63,7 @@ pub enum BackupAction {
     /// Requeue after this interval or, if `None`, when the object changes.
     Wait(Option<Duration>),
     /// Start a Job for an artifact. Only [`JobPurpose::Backup`] reads from a member.
-    Start {
+    StartJob {
         /// What the Job does.
         purpose: JobPurpose,
         /// Artifact path, relative to the store's prefix.
@@ -97,7 +97,7 @@ pub fn awaited_job(status: &BackupStatus, is_expired: bool) -> Option<JobPurpose
     }
 }
 
-/// Serializes a backup's outcome for its annotation. `None` if there is none yet, so the backup can simply rerun.
+/// Serializes a backup's outcome for its annotation. Returns `None` while the backup is pending or running.
 pub fn backup_outcome(status: &BackupStatus) -> Option<String> {
     if matches!(status.phase, JobPhase::Pending | JobPhase::Running) {
         return None;
@@ -106,7 +106,7 @@ pub fn backup_outcome(status: &BackupStatus) -> Option<String> {
 }
 
 /// Restores the status of a recreated backup from its annotation. Anyone who creates a backup can set that annotation,
-/// so it may not configure Pods or name another namespace's artifact, which expiry would delete.
+/// so the annotation must not configure Pods or name another namespace's artifact, which expiry would delete.
 pub fn recreated_backup_status(outcome: &str, namespace: &str) -> Option<BackupStatus> {
     let status: BackupStatus = serde_json::from_str(outcome).ok()?;
     let is_in_namespace =
@@ -129,8 +129,8 @@ pub fn decide_backup(
     } else {
         match observed.status.phase {
             JobPhase::Pending => next.begin(),
-            JobPhase::Running => next.end_backup(),
-            JobPhase::Verifying => next.end_verification(),
+            JobPhase::Running => next.poll_backup(),
+            JobPhase::Verifying => next.poll_verification(),
             JobPhase::Succeeded | JobPhase::Failed | JobPhase::Rejected => BackupAction::Wait(None),
         }
     };
@@ -155,7 +155,7 @@ pub fn after_rejected_job(
     };
     next.set_condition(kind, is_true, reasons::JOB_PENDING, rejection);
     let delay = next.age_of_last_condition().unsigned_abs();
-    (next.into_status(), delay.clamp(WAIT_INTERVAL, REJECTED_RETRY_MAX))
+    (next.into_status(), delay.clamp(WAIT_INTERVAL, MAX_REJECTION_BACKOFF))
 }
 
 struct Transition<'a> {
@@ -172,7 +172,7 @@ impl Transition<'_> {
         let latest = find(conditions::VERIFIED).or_else(|| find(conditions::COMPLETE));
         let message = latest.map(|condition| condition.message.clone()).unwrap_or_default();
         let previous = &self.observed.status.conditions;
-        let readiness = Readiness::of_phase(self.status.phase, message);
+        let readiness = Readiness::from_phase(self.status.phase, message);
         readiness.write(conditions, self.observed.generation, previous, self.now);
         self.status
     }
@@ -215,7 +215,7 @@ impl Transition<'_> {
         self.set_condition(conditions::COMPLETE, false, reasons::UNKNOWN, message);
         // An operator that just crashed may already have created the Job, for another member. Jobs are immutable.
         match self.observed.job {
-            JobState::Missing => BackupAction::Start {
+            JobState::Missing => BackupAction::StartJob {
                 purpose: JobPurpose::Backup,
                 artifact: self.artifact(),
                 member: source.member,
@@ -249,7 +249,7 @@ impl Transition<'_> {
         )
     }
 
-    fn end_backup(&mut self) -> BackupAction {
+    fn poll_backup(&mut self) -> BackupAction {
         match &self.observed.job {
             JobState::Running | JobState::Waiting(_) => {
                 self.report_job_progress(conditions::COMPLETE)
@@ -303,13 +303,13 @@ impl Transition<'_> {
         })
     }
 
-    fn end_verification(&mut self) -> BackupAction {
+    fn poll_verification(&mut self) -> BackupAction {
         match &self.observed.job {
             JobState::Running | JobState::Waiting(_) => {
                 self.report_job_progress(conditions::VERIFIED);
                 return BackupAction::Wait(Some(JOB_INTERVAL));
             }
-            JobState::Missing => return self.start(JobPurpose::Verify),
+            JobState::Missing => return self.start_job(JobPurpose::Verify),
             JobState::Failed(message) => {
                 self.status.phase = JobPhase::Failed;
                 let message = self.failure_message(conditions::VERIFIED, message);
@@ -339,9 +339,8 @@ impl Transition<'_> {
         self.set_condition(kind, false, reasons::UNKNOWN, message);
     }
 
-    /// Starts a Job for the existing artifact.
-    fn start(&self, purpose: JobPurpose) -> BackupAction {
-        BackupAction::Start { purpose, artifact: self.artifact(), member: String::new() }
+    fn start_job(&self, purpose: JobPurpose) -> BackupAction {
+        BackupAction::StartJob { purpose, artifact: self.artifact(), member: String::new() }
     }
 
     /// Deletes the artifact first, then the object.
@@ -363,7 +362,7 @@ impl Transition<'_> {
                     self.status.deletion_retry_at = Some(retry_at);
                     BackupAction::Wait(Some(delay))
                 }
-                _ => self.start(JobPurpose::Delete),
+                _ => self.start_job(JobPurpose::Delete),
             },
         }
     }
@@ -372,7 +371,7 @@ impl Transition<'_> {
     fn postpone_deletion(&mut self, message: &str) -> Duration {
         self.set_condition(conditions::DELETED, false, reasons::DELETION_FAILED, message);
         let delay = self.age_of_last_condition();
-        let delay = delay.clamp(DELETION_RETRY_MIN, DELETION_RETRY_MAX);
+        let delay = delay.clamp(MIN_DELETION_BACKOFF, MAX_DELETION_BACKOFF);
         let next = Time(self.now + delay);
         let retry_at = self.status.deletion_retry_at.get_or_insert(next).0;
         let remaining = retry_at.duration_since(self.now).max(SignedDuration::ZERO);

@@ -22,15 +22,15 @@ const DUE_MARGIN: Duration = Duration::from_millis(500);
 pub struct ScheduleObservation {
     /// Object name.
     pub name: String,
-    /// Generation of its spec.
+    /// The object's `metadata.generation`.
     pub generation: i64,
-    /// When it was created.
+    /// When the schedule was created.
     pub created_at: Option<Timestamp>,
     /// Value of the annotation that requests an immediate backup.
     pub run_now: Option<String>,
-    /// Its status.
+    /// The current status.
     pub status: ScheduleStatus,
-    /// The backups it has created.
+    /// The backups that the schedule has created.
     pub backups: Vec<ScheduledBackup>,
     /// Names of backups that are being restored, and so must not expire.
     pub in_use: Vec<String>,
@@ -41,7 +41,7 @@ pub struct ScheduleObservation {
 pub struct ScheduledBackup {
     /// The fields that retention needs.
     pub record: RetentionCandidate,
-    /// Its phase.
+    /// Phase of the backup.
     pub phase: JobPhase,
     /// The run-now request that triggered it, if any.
     pub run_now: Option<String>,
@@ -127,12 +127,12 @@ fn due_backup(
     now: Timestamp,
 ) -> Option<(String, Option<String>)> {
     let mut is_requested = observed.run_now.is_some() && observed.run_now != status.last_run_now;
-    // An operator that just crashed may already have created it.
+    // An operator that just crashed may already have created the requested backup.
     if is_requested && observed.backups.iter().any(|b| b.run_now == observed.run_now) {
         is_requested = false;
         status.last_run_now.clone_from(&observed.run_now);
     }
-    // If a clock was ahead, no backup would otherwise run until that future time.
+    // Clock skew can put the last schedule time in the future, which would block backups until then.
     if let Some(last) = &mut status.last_schedule_time {
         last.0 = last.0.min(now);
     }

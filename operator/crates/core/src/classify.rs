@@ -1,37 +1,37 @@
-//! Classifies the state of a cluster, which determines what the operator may do.
+//! Classifies the health of a cluster, which determines what the operator may do.
 
 use crate::damage::damage;
 use crate::observation::{AlarmKind, ListedMember, MemberObservation, Observation};
 
-/// State of a cluster.
+/// The overall health of a cluster.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Class {
+pub enum ClusterHealth {
     /// The cluster has no identity yet.
     Uninitialized,
-    /// The seed has not served yet.
-    Forming,
+    /// The seed member is not serving yet.
+    Bootstrapping,
     /// There is a leader, and every voter is serving.
     Healthy,
     /// There is a quorum, but at least one voter is not serving.
     Degraded,
-    /// There is no quorum, though it may return.
+    /// Quorum is lost, possibly only temporarily.
     QuorumLost,
     /// Pods are ready, but the operator cannot reach any of them.
     Unreachable,
-    /// Members report conflicting or foreign cluster ids. Nothing may be changed.
+    /// Members report conflicting or unexpected cluster ids. The operator must not change anything.
     SplitBrain,
 }
 
 /// Classifies an observed cluster.
-pub fn classify(observation: &Observation) -> Class {
+pub fn classify(observation: &Observation) -> ClusterHealth {
     let Some(identity) = &observation.identity else {
-        return Class::Uninitialized;
+        return ClusterHealth::Uninitialized;
     };
     let mut ids = observation.responses().map(|response| response.cluster_id);
     let first_id = ids.next();
     let expected = identity.cluster_id.or(first_id);
     if first_id.into_iter().chain(ids).any(|id| Some(id) != expected) {
-        return Class::SplitBrain;
+        return ClusterHealth::SplitBrain;
     }
     let any_pod_ready = observation
         .members
@@ -39,18 +39,18 @@ pub fn classify(observation: &Observation) -> Class {
         .filter_map(|member| member.pod.as_ref())
         .any(|pod| pod.is_ready && !pod.is_terminating);
     if first_id.is_none() && any_pod_ready {
-        return Class::Unreachable;
+        return ClusterHealth::Unreachable;
     }
     if identity.cluster_id.is_none() {
-        return Class::Forming;
+        return ClusterHealth::Bootstrapping;
     }
     let Some(list) = &observation.list else {
-        return Class::QuorumLost;
+        return ClusterHealth::QuorumLost;
     };
     let voters: Vec<_> = list.iter().filter(|member| !member.is_learner).collect();
     let healthy = voters.iter().filter(|voter| is_healthy(observation, voter)).count();
     // The list comes from a linearizable read, so there is a quorum even if the operator reaches only one member.
-    if healthy < voters.len() { Class::Degraded } else { Class::Healthy }
+    if healthy < voters.len() { ClusterHealth::Degraded } else { ClusterHealth::Healthy }
 }
 
 /// Whether a listed member is serving.
@@ -59,11 +59,11 @@ pub(crate) fn is_healthy(observation: &Observation, listed: &ListedMember) -> bo
         return false;
     };
     // While the CORRUPT alarm is raised, every member reports that it is not ready.
-    let readiness_counts = observation.alarm(AlarmKind::Corrupt).is_none();
+    let check_readiness = observation.alarm(AlarmKind::Corrupt).is_none();
     let is_unavailable = member
         .pod
         .as_ref()
-        .is_some_and(|pod| pod.is_terminating || (readiness_counts && !pod.is_ready));
+        .is_some_and(|pod| pod.is_terminating || (check_readiness && !pod.is_ready));
     let is_serving = member
         .probe
         .response()
@@ -84,7 +84,7 @@ pub(crate) fn member_of<'a>(
 }
 
 /// Finds the member list entry for a StatefulSet.
-pub(crate) fn listed_of<'a>(
+pub(crate) fn list_entry_of<'a>(
     observation: &'a Observation,
     member: &MemberObservation,
 ) -> Option<&'a ListedMember> {

@@ -6,7 +6,7 @@ use metastore_operator_api::{ClusterStatus, MemberState};
 
 use crate::observation::{MemberObservation, Observation, StorageState};
 
-/// States that share one timer. Otherwise a member that crashes during every repair would never be replaced.
+/// Transitions between these states do not reset `since`, so a member that crashes in every repair is still replaced.
 pub(crate) const FAILING_STATES: [MemberState; 3] =
     [MemberState::Unhealthy, MemberState::Corrupt, MemberState::Repairing];
 
@@ -15,7 +15,7 @@ pub(crate) const FAILING_STATES: [MemberState; 3] =
 pub(crate) struct Damage<'a> {
     /// `Corrupt` or `Repairing`.
     pub(crate) state: MemberState,
-    /// The member's own message.
+    /// The message that the member reported.
     pub(crate) message: &'a str,
 }
 
@@ -29,12 +29,12 @@ pub(crate) fn damage_reason(state: MemberState) -> Option<&'static str> {
 }
 
 /// Whether this pass has no storage report for the member, either direct or relayed by a peer.
-pub(crate) fn is_silent(member: &MemberObservation) -> bool {
+pub(crate) fn lacks_storage_report(member: &MemberObservation) -> bool {
     member.storage == StorageState::Unknown && member.probe.response().is_none()
 }
 
-/// Returns the damage that a member reports. A member is silent while it restarts for a repair, so its last report
-/// stays valid as long as its container is running.
+/// Returns the damage that a member reports. A member does not respond while it restarts for a repair, so its last
+/// report stays valid as long as its container is running.
 pub(crate) fn damage<'a>(
     observed: &'a Observation,
     member: &'a MemberObservation,
@@ -46,7 +46,7 @@ pub(crate) fn damage<'a>(
             let pod = member.pod.as_ref()?;
             let is_running = !pod.is_terminating && pod.waiting_reason.is_none();
             let last = observed.previous.members.iter().find(|last| last.name == member.name)?;
-            if !is_silent(member)
+            if !lacks_storage_report(member)
                 || !is_running
                 || pod.is_ready
                 || damage_reason(last.state).is_none()

@@ -31,37 +31,37 @@ const RULES: &[(Part, Rule)] = &[
     (Part::Cluster, restore::restore_in_place),
     (Part::Cluster, lifecycle::freeze_split_brain),
     (Part::Objects, start::apply_objects),
-    // Needs no quorum: members tend to fill their volumes and exit at the same time.
-    (Part::Volumes, storage::grow_volume),
+    // Must work without a quorum, because all members tend to run out of disk space at the same time.
+    (Part::Volumes, storage::expand_undersized_volume),
     (Part::Cluster, lifecycle::wait_while_unreachable),
     (Part::Cluster, lifecycle::reset_root_password),
     (Part::Cluster, start::bootstrap_cluster),
     (Part::Cluster, lifecycle::hibernate),
     (Part::Cluster, recovery::recover_from_survivor),
-    // Before any work on members, because the next compaction may remove the values that the undo needs.
+    // Must run before any work on members, because the next compaction may remove the values that the undo needs.
     (Part::Jobs, history::run_undo),
-    (Part::Members, start::forbid_second_join),
+    (Part::Members, start::prevent_rejoin),
     (Part::Members, start::restore_config),
     (Part::Members, lifecycle::scale_members),
-    (Part::Members, recovery::revive_member),
+    (Part::Members, recovery::recreate_stateful_set),
     (Part::Members, rollout::roll_back_bad_template),
     (Part::Cluster, recovery::recover_quorum),
     (Part::Members, recovery::fence_corrupt_member),
-    // Before other members are added, and before clients are routed to the first one.
+    // Must run before other members are added, and before clients are routed to the seed member.
     (Part::Members, tasks::reconcile_auth),
-    (Part::Space, storage::free_full_store),
+    (Part::Space, storage::handle_nospace_alarm),
     (Part::Space, storage::compact_before_quota),
-    // Before the rules that wait for the new member.
+    // Must run before the rules that wait for the new member.
     (Part::Members, membership::cancel_relocation),
     (Part::Members, membership::start_new_member),
-    (Part::Members, membership::delete_leftovers),
+    (Part::Members, membership::delete_orphans),
     (Part::Members, membership::promote_learner),
     (Part::Members, tasks::replace_broken_member),
     (Part::Members, membership::replace_failed_voter),
     (Part::Members, membership::update_peer_url),
     (Part::Members, membership::end_replacement),
     (Part::Members, membership::remove_surplus_voter),
-    // Before anything terminates the member's Pod.
+    // Must run before anything terminates the member's Pod.
     (Part::Members, membership::replace_for_deleted_claim),
     (Part::Members, membership::replace_for_cordoned_node),
     (Part::Members, rollout::restart_outdated_member),
@@ -88,7 +88,7 @@ pub fn decide(spec: &ClusterSpec, observed: &Observation, now: Timestamp) -> Dec
     let context = Context::new(spec, observed, now);
     let mut holds: Vec<Step> = Vec::new();
     let act = RULES.iter().find_map(|(part, rule)| {
-        if holds.iter().any(|hold| hold.holds(*part)) {
+        if holds.iter().any(|hold| hold.blocks(*part)) {
             return None;
         }
         let step = rule(&context)?.hold_if_backed_off(*part, &observed.backed_off);

@@ -3,7 +3,7 @@
 use std::fmt::{self, Display, Formatter};
 
 use crate::AlarmKind;
-use crate::action::{Action, IdentityChange, Start, TaskStep};
+use crate::action::{Action, IdentityChange, StartMode, TaskStep};
 
 impl Display for Action {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
@@ -17,12 +17,12 @@ impl Display for Action {
                 write!(f, "adopt the running cluster {cluster_id:x}")
             }
             Self::UpdateIdentity(change) => change.fmt(f),
-            Self::ApplyStaticObjects => f.write_str("update the objects that all members share"),
+            Self::ApplySharedObjects => f.write_str("update the objects that all members share"),
             Self::SignCertificates => f.write_str("issue the certificates that are due"),
             Self::CreateMember { name, start } => {
                 write!(f, "create the member {name}, which will {start}")
             }
-            Self::SetStart { name, start, .. } => write!(f, "configure {name} to {start}"),
+            Self::SetStartMode { name, start, .. } => write!(f, "configure {name} to {start}"),
             Self::Roll { name } => write!(f, "restart {name} with the current template"),
             Self::ForceNewCluster { name } => write!(f, "restart {name} as the only member"),
             Self::Scale { name, replicas: 0 } => write!(f, "stop {name}"),
@@ -34,7 +34,7 @@ impl Display for Action {
             Self::RetireClaim { name, deletes_claim } => {
                 write!(f, "{} the volume of the former member {name}", claim_verb(deletes_claim))
             }
-            Self::GrowClaim { name, bytes } => {
+            Self::ExpandVolume { name, bytes } => {
                 write!(f, "expand the volume of {name} to {}Mi", bytes >> 20)
             }
             Self::AddLearner { name, .. } => write!(f, "add {name} as a learner"),
@@ -91,26 +91,28 @@ impl Display for IdentityChange {
             }
             Self::PlanCompaction(None) => f.write_str("cancel the scheduled compaction"),
             Self::Compacted(revision) => write!(f, "record the compaction at revision {revision}"),
-            Self::UsageFell(percent) => write!(f, "record that {percent}% of the quota is in use"),
+            Self::UsageDropped(percent) => {
+                write!(f, "record that {percent}% of the quota is in use")
+            }
             Self::Relocate(name) => write!(f, "replace {name} with a member on another node"),
             Self::RelocationAbandoned => f.write_str("give up moving a member to another node"),
             Self::TaskFailed(name) => write!(f, "record the failure of the task {name}"),
             Self::TaskStarted { name, .. } => write!(f, "record the start of the task {name}"),
             Self::Rebalance(Some(name)) => write!(f, "replace {name} with a member elsewhere"),
             Self::Rebalance(None) => f.write_str("record that the members are spread"),
-            Self::ReclaimEnded => f.write_str("record that space has been reclaimed"),
+            Self::ReclaimFinished => f.write_str("record that space has been reclaimed"),
             Self::GoodSpec => f.write_str("record this spec as the one to roll back to"),
             Self::BadTemplate(bad) => write!(f, "roll back, because {}", bad.message),
             Self::RestoreStarted(record) => {
-                write!(f, "start restoring {} in place", record.source.title())
+                write!(f, "start restoring {} in place", record.source.display_name())
             }
             Self::Rebootstrap(name) => write!(f, "bootstrap the restored cluster with {name}"),
-            Self::RestoreEnded => f.write_str("record that the restore is complete"),
+            Self::RestoreFinished => f.write_str("record that the restore is complete"),
         }
     }
 }
 
-impl Display for Start {
+impl Display for StartMode {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Bootstrap => "bootstrap the cluster",
@@ -135,7 +137,7 @@ impl Display for TaskStep {
             Self::TestRestore => f.write_str("verify the backup with a test restore"),
             Self::SafetyBackup => f.write_str("back up the current data"),
             Self::StartUndo => f.write_str("start the undo"),
-            Self::Note(_) => f.write_str("update its status"),
+            Self::ReportProgress(_) => f.write_str("update its status"),
             Self::FinishUndo { result, .. } | Self::Finish { result, .. } => {
                 write!(f, "record its result: {result}")
             }

@@ -42,8 +42,8 @@ impl EffectiveSpec {
         };
         let good = identity.and_then(good_spec);
         let good_mode = good.as_ref().map(|good| good.tls.peer.mode);
-        let had_only_tls = spec_context.claims.iter().any(|claim| claim.requires_peer_tls);
-        let good_mode = good_mode.or((has_members && had_only_tls).then_some(TlsMode::Required));
+        let required_tls = spec_context.claims.iter().any(|claim| claim.requires_peer_tls);
+        let good_mode = good_mode.or((has_members && required_tls).then_some(TlsMode::Required));
         let good_quota = good.as_ref().and_then(|good| good.config.quota.clone());
         spec.tls.peer.mode = next_tls_mode(good_mode, has_members, spec.tls.peer.mode);
         if spec.version.is_none() {
@@ -57,8 +57,8 @@ impl EffectiveSpec {
         }
         let claims = spec_context.claims.iter();
         let requested = claims.clone().map(|claim| claim.requested_bytes);
-        // Volumes never shrink: even without `autoGrow`, new members and the quota need the size that all have.
-        let grown = match spec.storage.auto_grow {
+        // Volumes never shrink: even without `autoGrow`, the size is at least that of the smallest existing claim.
+        let claim_bytes = match spec.storage.auto_grow {
             // All volumes grow to match the largest.
             Some(_) => requested.max(),
             None => requested.min(),
@@ -66,9 +66,9 @@ impl EffectiveSpec {
         // The backup's data may need volumes as large as the previous ones.
         let restored = identity.and_then(|identity| identity.restore.as_ref());
         let restored = restored.map(|record| record.storage_bytes);
-        let min_bytes = grown.max(restored).unwrap_or(0);
+        let min_bytes = claim_bytes.max(restored).unwrap_or(0);
         if spec.storage.size.units().is_none_or(|size| size < min_bytes) {
-            spec.storage.size = QuantityText::of_bytes(min_bytes);
+            spec.storage.size = QuantityText::from_bytes(min_bytes);
         }
         let capacities = claims.map(|claim| claim.capacity_bytes);
         let smallest_volume_bytes = capacities.filter(|bytes| *bytes > 0).min();
@@ -76,8 +76,7 @@ impl EffectiveSpec {
             let good_quota = good_quota.filter(|quota| is_within(quota, volume_bytes));
             let has_grown = is_within(&spec.storage.size, volume_bytes);
             let quota = spec.config.quota.take();
-            // Defer a quota until the volumes have grown. Keep the old one meanwhile: a smaller one could block
-            // writes.
+            // Keep the old quota until the volumes have been expanded, since lowering it could block writes.
             spec.config.quota = match &quota {
                 Some(quota) if !is_within(quota, volume_bytes) => good_quota,
                 None if !has_grown => good_quota,
@@ -87,11 +86,11 @@ impl EffectiveSpec {
         Self { spec, smallest_volume_bytes, good_template: None }
     }
 
-    /// Returns the spec to roll back to, with a reason and message. `observed` must have been observed with this spec.
-    /// Returns `None` if this spec is fine, or if there is no known good one.
+    /// Returns the spec to roll back to, with a reason and message. `observed` must be based on this spec.
+    /// Returns `None` if this spec is acceptable, or if there is no known good one.
     ///
-    /// This keeps members managed even if both specs are equal and the problem lies elsewhere, such as a deleted
-    /// Secret.
+    /// It rolls back even to an identical spec, so that an external problem, such as a deleted Secret, does not stop
+    /// the members from being reconciled.
     pub fn roll_back(
         &self,
         observed: &Observation,
@@ -114,8 +113,8 @@ impl EffectiveSpec {
             };
             Some((reason.to_owned(), bad?.message.clone()))
         })?;
-        // Only a restore can be removed from `bootstrap`. Any other difference means that the good spec belongs to an
-        // earlier object.
+        // The only permitted change to `bootstrap` is removing `restore`. Any other difference means that the last
+        // known good spec belongs to an earlier object of the same name.
         let was_removed = good.bootstrap.restore.is_some() && self.spec.bootstrap.empty.is_some();
         if good.bootstrap != self.spec.bootstrap && !was_removed {
             return None;

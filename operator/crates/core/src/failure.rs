@@ -9,8 +9,8 @@ use crate::action::Action;
 use crate::readiness::{Readiness, condition};
 use crate::step::Decision;
 
-/// Message prefix of the Accepted condition after a 403.
-const FORBIDDEN_PREFIX: &str = "the API server refuses it: ";
+/// Prefix of the Accepted condition's message after a 403 response.
+const FORBIDDEN_PREFIX: &str = "the API server denied the request: ";
 /// Longer errors are truncated.
 const MAX_MESSAGE_CHARS: usize = 1000;
 
@@ -38,14 +38,14 @@ pub fn status_after(
             // A promotion fails until the learner has caught up.
             if !matches!(decision.action, Action::Promote { .. }) {
                 let message = format!("{}: {}", decision.why, failure.message);
-                explain_progress(&mut status, reasons::RECONCILE_FAILED, message);
+                set_progress_error(&mut status, reasons::RECONCILE_FAILED, message);
             }
             forbidden = failure.forbidden.as_deref().or(forbidden);
         }
         None if decision.in_backoff => {
             let failed = old.iter().find(|old| old.reason == reasons::RECONCILE_FAILED);
             if let Some(failed) = failed.filter(|_| forbidden.is_none()) {
-                explain_progress(&mut status, reasons::RECONCILE_FAILED, failed.message.clone());
+                set_progress_error(&mut status, reasons::RECONCILE_FAILED, failed.message.clone());
             }
         }
         None => forbidden = None,
@@ -64,7 +64,7 @@ pub fn status_after_failed_observation(
 ) -> ClusterStatus {
     let mut status = previous.clone();
     let old = previous.conditions.as_slice();
-    explain_progress(&mut status, reasons::OBSERVATION_FAILED, failure.message.clone());
+    set_progress_error(&mut status, reasons::OBSERVATION_FAILED, failure.message.clone());
     if let Some(message) = &failure.forbidden {
         set_forbidden(&mut status, message, old, now);
     } else if !old.iter().any(|c| c.type_ == conditions::READY && c.status == "False") {
@@ -76,8 +76,8 @@ pub fn status_after_failed_observation(
     status
 }
 
-/// Explains why the operation is stalled. It is the same operation, so the condition keeps its status and timestamp.
-fn explain_progress(status: &mut ClusterStatus, reason: &str, message: String) {
+/// Reports an error in the Progressing condition, without changing the condition's status or timestamp.
+fn set_progress_error(status: &mut ClusterStatus, reason: &str, message: String) {
     let progressing = |condition: &&mut Condition| condition.type_ == conditions::PROGRESSING;
     let Some(condition) = status.conditions.iter_mut().find(progressing) else {
         return;

@@ -11,12 +11,12 @@ use crate::job::JobState;
 use crate::observation::HistoryReport;
 use crate::step::Context;
 
-/// How far the archive may lag, beyond its interval, before the condition reports it.
-const BEHIND_AFTER: Duration = Duration::from_secs(60);
-/// How long the condition reports a gap.
+/// How far the archive may lag, beyond its interval, before BackupHealthy becomes false.
+const MAX_LAG: Duration = Duration::from_secs(60);
+/// How long BackupHealthy stays false after a gap in the archive.
 const GAP_WARNING: Duration = Duration::from_secs(24 * 3600);
 const GAP_CAUSES: &str =
-    "changes were compacted before they were stored, or the cluster was restored";
+    "changes were compacted before they were archived, or the cluster was restored";
 /// Interval between successful test restores. A failed one is retried once Kubernetes has removed its Job.
 const TEST_RESTORE_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
@@ -35,17 +35,17 @@ fn should_advance(context: &Context<'_>) -> bool {
 /// Whether a Pod reports that the archive is up to date.
 pub(crate) fn is_current(context: &Context<'_>) -> bool {
     let interval = context.spec.history.as_ref().and_then(|history| history.interval.parse());
-    let limit = BEHIND_AFTER + interval.unwrap_or_default();
+    let limit = MAX_LAG + interval.unwrap_or_default();
     best_report(context).is_some_and(|report| report.lag_seconds < limit.as_secs_f64())
 }
 
 pub(crate) fn is_test_restore_due(context: &Context<'_>) -> bool {
     let previous = context.observed.previous.history.as_ref();
     let last = previous.and_then(|history| history.last_verified.as_ref());
-    last.is_none_or(|last| context.is_older(last.0, TEST_RESTORE_INTERVAL))
+    last.is_none_or(|last| context.has_elapsed(last.0, TEST_RESTORE_INTERVAL))
 }
 
-/// Returns the status, keeping the last figures while no Pod reports any. `None` if the spec has no `history`.
+/// Returns the status, keeping the last values while no Pod reports any. `None` if the spec has no `history`.
 pub(crate) fn status(context: &Context<'_>) -> Option<HistoryStatus> {
     context.spec.history.as_ref()?;
     // Kubernetes timestamps have a resolution of one second.
@@ -94,7 +94,7 @@ pub(crate) fn health_problem(
         let message = format!("the test restore of the history failed: {error}");
         return Some((reasons::VERIFICATION_FAILED, message));
     }
-    let gap = status.last_gap.as_ref().filter(|gap| !context.is_older(gap.0, GAP_WARNING))?;
+    let gap = status.last_gap.as_ref().filter(|gap| !context.has_elapsed(gap.0, GAP_WARNING))?;
     let message = format!("the history has a gap before {}: {GAP_CAUSES}", gap.0);
     Some((reasons::HISTORY_GAP, message))
 }
@@ -103,8 +103,8 @@ fn is_behind(context: &Context<'_>, status: &HistoryStatus) -> bool {
     let mut conditions = context.observed.previous.conditions.iter();
     let was_behind = conditions.any(|condition| condition.reason == reasons::HISTORY_BEHIND);
     match &status.unknown_since {
-        // A restarting Pod gets a minute to report again. An archive that was already behind stays so until then.
-        Some(since) => was_behind || context.is_older(since.0, BEHIND_AFTER),
+        // A restarting Pod gets a minute to report again. An archive that was already behind gets no grace period.
+        Some(since) => was_behind || context.has_elapsed(since.0, MAX_LAG),
         None => should_advance(context) && !is_current(context),
     }
 }

@@ -7,7 +7,7 @@ use crate::observation::{AlarmKind, Identity, Observation, RestoreRecord};
 use crate::rules::storage::quota_used_percent;
 
 /// How many replacements are recorded: more than any useful hourly limit.
-const REPLACEMENTS_MAX: usize = 100;
+const MAX_REPLACEMENTS: usize = 100;
 /// How many tasks are recorded. With maximum-length names, they fill a third of a ConfigMap, or half if all fail.
 const MAX_STARTED_TASKS: usize = 1000;
 
@@ -40,7 +40,7 @@ pub fn change_identity(
         }
         IdentityChange::ReplacementStarted(name) => {
             identity.replacements.push((name.clone(), now));
-            let surplus = identity.replacements.len().saturating_sub(REPLACEMENTS_MAX);
+            let surplus = identity.replacements.len().saturating_sub(MAX_REPLACEMENTS);
             identity.replacements.drain(..surplus);
         }
         IdentityChange::Recovering(name) => {
@@ -62,7 +62,7 @@ pub fn change_identity(
                 identity.reclaim_started = Some(now);
             }
         }
-        IdentityChange::UsageFell(percent) => identity.compacted_percent = *percent,
+        IdentityChange::UsageDropped(percent) => identity.compacted_percent = *percent,
         IdentityChange::TaskStarted { name, uid } => {
             identity.started_tasks.push((name.clone(), uid.clone()));
             let surplus = identity.started_tasks.len().saturating_sub(MAX_STARTED_TASKS);
@@ -78,7 +78,7 @@ pub fn change_identity(
             identity.replacing = Some(name.clone());
             identity.is_relocating = true;
         }
-        IdentityChange::ReclaimEnded => {
+        IdentityChange::ReclaimFinished => {
             identity.reclaim_started = None;
             identity.full_percent = 0;
         }
@@ -88,7 +88,7 @@ pub fn change_identity(
             identity.bad_template = None;
         }
         IdentityChange::BadTemplate(bad) => identity.bad_template = Some(bad.clone()),
-        // These two check their preconditions: a stale operator would otherwise discard the restored cluster.
+        // Both restore steps check preconditions, so that a stale decision cannot discard the restored cluster.
         IdentityChange::RestoreStarted(record) => {
             let before = identity.restore.as_ref().map(|record| record.cluster_id);
             if identity.cluster_id.or(before) == Some(record.cluster_id) {
@@ -116,12 +116,12 @@ pub fn change_identity(
                 ..Identity::default()
             };
         }
-        IdentityChange::RestoreEnded => identity.restore = None,
+        IdentityChange::RestoreFinished => identity.restore = None,
     }
     identity
 }
 
-/// Records the highest quota usage between an alarm and the end of its first compaction.
+/// Records the highest quota usage between a NOSPACE alarm and the end of the first compaction that follows.
 fn record_full_percent(identity: &mut Identity, observed: &Observation) {
     if identity.reclaim_started.is_none() {
         let highest = identity.full_percent.max(quota_used_percent(observed));

@@ -53,7 +53,7 @@ pub enum JobReport {
     Deleted,
     /// From an undo Job.
     Undo(UndoStatus),
-    /// The report was lost with the Pod. Holds what was found instead.
+    /// The report was lost with the Pod. Holds a diagnostic message.
     Lost(String),
 }
 
@@ -61,7 +61,7 @@ pub enum JobReport {
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct BackupReport {
-    /// Artifact path, relative to the store's prefix.
+    /// Artifact path, relative to the backup store's prefix.
     pub artifact: String,
     /// Name of the cluster.
     pub cluster: String,
@@ -76,7 +76,7 @@ pub struct BackupReport {
     /// The compact revision when the data was hashed. The hash depends on it.
     #[serde(default)]
     pub compact_revision: Option<i64>,
-    /// When the snapshot was taken. The file's timestamp is unreliable, because copying a store changes it.
+    /// When the snapshot was taken. The file's timestamp is unreliable, because copying the file changes it.
     #[serde(default)]
     pub created_at: Option<Timestamp>,
 }
@@ -87,6 +87,6 @@ pub struct BackupReport {
 pub struct VerifyReport {
     /// How long the restore took.
     pub restore_seconds: i64,
-    /// Result of the comparison.
+    /// Human-readable result of the verification.
     pub message: String,
 }

@@ -51,7 +51,7 @@ pub use assignment::{Assignment, Candidate};
 pub use backoff::Backoff;
 pub use backup::*;
 pub use backup_schedule::*;
-pub use classify::{Class, classify};
+pub use classify::{ClusterHealth, classify};
 pub use damage::{StorageEvent, storage_events};
 pub use decide::decide;
 pub use effective_spec::{EffectiveSpec, SpecContext, next_tls_mode};

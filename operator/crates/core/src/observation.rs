@@ -22,7 +22,7 @@ pub type ClusterName = (String, String);
 pub struct Observation {
     /// Name of the cluster.
     pub cluster: String,
-    /// Its namespace.
+    /// Namespace of the cluster.
     pub namespace: String,
     /// Generation of the spec.
     pub generation: i64,
@@ -76,7 +76,7 @@ pub struct Observation {
     pub backed_off: Vec<Action>,
     /// The Kubernetes nodes. Empty if the operator may not read them, or has not yet.
     pub nodes: Vec<NodeObservation>,
-    /// Namespace of a second operator installation that has requested the cluster, if any.
+    /// Namespace of a second operator installation that is trying to manage the cluster, if any.
     pub other_operator: Option<String>,
     /// Restarts caused by an operator upgrade must wait, because other clusters are being rolled.
     pub must_defer_rollout: bool,
@@ -89,7 +89,7 @@ pub struct Observation {
     /// The quota in bytes.
     pub quota_bytes: u64,
     /// A never-used name for the next member.
-    pub fresh_name: String,
+    pub next_member_name: String,
     /// The last status written.
     pub previous: ClusterStatus,
     /// Unfinished tasks, oldest first.
@@ -133,11 +133,10 @@ impl Observation {
         let is_bootstrapped = identity.is_some_and(|identity| identity.cluster_id.is_some());
         !is_bootstrapped
             || self.is_auth_enabled == Some(false)
-            || matches!(self.login, Login::Operator | Login::Refused)
+            || matches!(self.login, Login::Operator | Login::Rejected)
     }
 
-    /// Whether the cluster is mirroring a source cluster. If so, the operator leaves alarms, users and the quota
-    /// alone.
+    /// Whether the cluster is mirroring a source cluster, which then controls alarms, users and the quota.
     pub fn is_mirroring(&self) -> bool {
         self.responses().any(|response| response.is_mirroring)
     }
@@ -166,7 +165,7 @@ impl Observation {
 /// The operator's durable state for a cluster, stored in the ConfigMap `<cluster>-identity`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Identity {
-    /// The member that bootstrapped the cluster.
+    /// The seed: the member that bootstrapped the cluster.
     pub seed: String,
     /// The initial cluster token, which makes the cluster id unique.
     pub token: String,
@@ -176,23 +175,23 @@ pub struct Identity {
     pub pending: Option<String>,
     /// A healthy member to be replaced. Its replacement is added first.
     pub replacing: Option<String>,
-    /// That member is only being moved to another node, so its replacement can be cancelled.
+    /// The `replacing` member is only being relocated to another node, so the replacement can be cancelled.
     pub is_relocating: bool,
-    /// When such a move was last given up.
+    /// When a relocation was last abandoned.
     pub relocation_abandoned: Option<Timestamp>,
     /// Which members were replaced, and when; newest last.
     pub replacements: Vec<(String, Timestamp)>,
-    /// The survivor that a quorum recovery continues from.
+    /// During a quorum recovery, the surviving member from which the cluster is rebuilt.
     pub recovering: Option<String>,
-    /// When space was last reclaimed because of an alarm.
+    /// When space was last reclaimed because of a NOSPACE alarm.
     pub reclaim_started: Option<Timestamp>,
-    /// Quota usage in percent, as reported by the members when that alarm was first observed.
+    /// Peak quota usage in percent between the NOSPACE alarm and the end of the first compaction.
     pub full_percent: u64,
     /// The revision of the operator's last compaction.
     pub compacted_revision: i64,
-    /// The lowest quota usage in percent since that compaction: an estimate of the live data.
+    /// The lowest quota usage in percent since the operator's last compaction: an estimate of the live data.
     pub compacted_percent: u64,
-    /// The revision of the next early compaction, and when it was current.
+    /// The target revision of the next early compaction, and when that compaction was planned.
     pub planned_compaction: Option<(i64, Timestamp)>,
     /// Names and UIDs of started tasks, newest last. Each name runs only once.
     pub started_tasks: Vec<(String, String)>,
@@ -204,9 +203,9 @@ pub struct Identity {
     pub restored: Option<String>,
     /// The last known good spec, serialized: all members were serving with it.
     pub good_spec: Option<String>,
-    /// The member template at that time, serialized.
+    /// The last known good member template, serialized.
     pub good_template: Option<String>,
-    /// A template with which a member stopped serving. The good one is used instead.
+    /// A template with which a member stopped serving. `good_template` is used instead.
     pub bad_template: Option<BadTemplate>,
     /// The in-place restore in progress.
     pub restore: Option<RestoreRecord>,
@@ -247,8 +246,8 @@ pub enum Login {
     RootPasswordChanged,
     /// Only root: the operator's user is missing or has a different password.
     OnlyRoot,
-    /// Neither.
-    Refused,
+    /// Both root and the operator's user are rejected.
+    Rejected,
 }
 
 /// A member, as reported by Kubernetes and by the member itself.
@@ -262,29 +261,29 @@ pub struct MemberObservation {
     pub template_hash: String,
     /// The member's lifecycle phase.
     pub phase: MemberPhase,
-    /// The recorded member id.
+    /// The member id recorded on the StatefulSet.
     pub recorded_id: Option<u64>,
-    /// It is kept at zero replicas until it is replaced.
+    /// The member is kept at zero replicas until it is replaced.
     pub is_fenced: bool,
     /// The StatefulSet is being deleted.
     pub is_deleting: bool,
     /// Names and peer URLs of its initial cluster. Empty unless it is joining.
     pub join_list: Vec<(String, String)>,
-    /// Its configuration is missing, or was modified externally.
-    pub lacks_config: bool,
-    /// Its configuration has no client TLS.
+    /// The member's ConfigMap is missing or was modified externally.
+    pub has_config_drift: bool,
+    /// The member is configured without client TLS.
     pub lacks_tls: bool,
-    /// When it was last defragmented.
+    /// When the member was last defragmented.
     pub defragmented_at: Option<Timestamp>,
     /// When its StatefulSet's template was last set, if known.
-    pub templated_at: Option<Timestamp>,
+    pub template_applied_at: Option<Timestamp>,
     /// Its Pod.
     pub pod: Option<PodObservation>,
     /// Why its Pod could not be created, if Kubernetes reports a reason.
     pub rejection: Option<String>,
     /// Its volume claim.
     pub claim: Option<ClaimObservation>,
-    /// The result of probing it.
+    /// The result of the status request to the member.
     pub probe: Probe,
     /// The state of its storage. A peer relays this while the member's client port is closed.
     pub storage: StorageState,
@@ -307,14 +306,14 @@ pub enum StorageState {
 /// The lifecycle phase of a member.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub enum MemberPhase {
-    /// It may bootstrap the cluster.
+    /// The member may bootstrap the cluster.
     Forming,
-    /// It may join the cluster.
+    /// The member may join the cluster.
     Joining,
-    /// It has joined, and may only start with its existing data.
+    /// The member has joined, and may only start with its existing data.
     #[default]
     Running,
-    /// It is being forced into a single-member cluster after quorum loss.
+    /// The member is being forced into a single-member cluster after quorum loss.
     Recovering,
 }
 
@@ -355,12 +354,11 @@ pub struct PodObservation {
     pub image_tag: Option<String>,
     /// Hash of the template it runs.
     pub template_hash: String,
-    /// The reason and message why it is not running, if Kubernetes reports them.
+    /// Why the Pod is not running, if Kubernetes reports a reason.
     pub waiting_reason: Option<String>,
     /// The termination message of the init container that restores a backup.
     pub restore_result: Option<String>,
-    /// Since when its kubelet has been overdue to start or terminate it. In the future during the termination grace
-    /// period.
+    /// The deadline for the kubelet to start or terminate the Pod. It may not have passed yet.
     pub node_unresponsive_since: Option<Timestamp>,
 }
 
@@ -428,7 +426,7 @@ pub struct ProbeResponse {
     pub storage_version: String,
     /// Current revision.
     pub revision: i64,
-    /// Index of the last entry in its log.
+    /// The Raft commit index.
     pub raft_index: u64,
     /// Index of the last applied entry.
     pub raft_applied_index: u64,
@@ -479,7 +477,7 @@ pub struct CertificatesObservation {
     pub problem: Option<(String, String)>,
     /// The earliest expiry.
     pub next_expiry: Option<Timestamp>,
-    /// Secrets that the operator must write, because a certificate is missing, expires soon or lacks a name.
+    /// Secrets that the operator must write, because a certificate is missing, expires soon or lacks a required SAN.
     pub due: Vec<String>,
 }
 
@@ -505,7 +503,7 @@ pub struct TaskObservation {
 pub struct BackupsObservation {
     /// At least one schedule is not suspended.
     pub has_schedule: bool,
-    /// The earliest time, across all schedules, at which a backup was due after the last complete one.
+    /// When the first backup after the last complete one is due, across all schedules. May be in the past.
     pub next_due: Option<Timestamp>,
     /// Name, revision and time of the last complete backup.
     pub last_complete: Option<(String, i64, Timestamp)>,

@@ -7,7 +7,7 @@ use metastore_operator_api::conditions::{self, reasons};
 use metastore_operator_api::{MemberState, RetainPolicy, names};
 
 use crate::action::Action;
-use crate::classify::{is_healthy, listed_name, listed_of, member_of};
+use crate::classify::{is_healthy, list_entry_of, listed_name, member_of};
 use crate::damage::{damage, damaged_since};
 use crate::observation::{
     ListedMember, MemberObservation, MemberPhase, Observation, PodObservation, Probe, ProbeResponse,
@@ -15,18 +15,18 @@ use crate::observation::{
 use crate::quorum::removal_keeps_quorum;
 use crate::step::Context;
 
-/// A member with more unapplied entries than this cannot cover for one that is restarting.
-const LAG_ENTRIES_MAX: u64 = 10_000;
-/// A voter with more unapplied entries than this is slow. That is more than a cluster writes between two probes of one
-/// pass, and etcd would send it a snapshot.
+/// Rolling restarts wait while any member has more unapplied entries than this.
+const MAX_LAG_ENTRIES: u64 = 10_000;
+/// A voter with more unapplied entries than this is slow. The limit exceeds what a cluster commits between the probes
+/// of one reconcile pass. At this lag, etcd would send the voter a snapshot.
 const SLOW_LAG_ENTRIES: u64 = 50_000;
-const _: () = assert!(SLOW_LAG_ENTRIES > LAG_ENTRIES_MAX);
+const _: () = assert!(SLOW_LAG_ENTRIES > MAX_LAG_ENTRIES);
 /// A member is slow if its status request, which needs no disk I/O, takes longer than this.
 const SLOW_RESPONSE: Duration = Duration::from_secs(1);
 /// How much of the leader's log a learner needs before it can be promoted, as in etcd.
 const CAUGHT_UP_PERCENT: u64 = 90;
 /// Waiting reasons of a container that cannot start. A replacement member would fail the same way.
-const NEVER_STARTED: [&str; 8] = [
+const START_FAILURE_REASONS: [&str; 8] = [
     "ErrImagePull",
     "ImagePullBackOff",
     "ErrImageNeverPull",
@@ -36,14 +36,12 @@ const NEVER_STARTED: [&str; 8] = [
     "SignatureValidationFailed",
     "CreateContainerConfigError",
 ];
-/// How a corrupt member reports that it has given up repairing itself: see docs/self-healing.md.
+/// Text in the report of a corrupt member that has stopped trying to repair itself. See docs/self-healing.md.
 const DISK_KEEPS_FAILING: &str = "its disk keeps failing";
-/// A kubelet reports within seconds that it has a Pod, or that the Pod has ended.
+/// How long a kubelet may take to acknowledge a new or terminated Pod before its node is reported as unresponsive.
 const KUBELET_TIMEOUT: Duration = Duration::from_secs(30);
 /// The sliding window of the replacement rate limit.
 const REPLACEMENT_WINDOW: Duration = Duration::from_secs(3600);
-
-// ---------------------------------------------------------------------------------------------
 
 // Membership
 
@@ -55,13 +53,16 @@ pub(crate) fn voters(observed: &Observation) -> Vec<&ListedMember> {
 /// Returns the voters that have a StatefulSet, sorted by name.
 pub(crate) fn voting_members(observed: &Observation) -> impl Iterator<Item = &MemberObservation> {
     let is_voter = |member: &&MemberObservation| {
-        listed_of(observed, member).is_some_and(|listed| !listed.is_learner)
+        list_entry_of(observed, member).is_some_and(|listed| !listed.is_learner)
     };
     observed.members.iter().filter(is_voter)
 }
 
 /// Returns the listed member with this name, or `None` if there is none or the list is unavailable.
-pub(crate) fn listed_as<'a>(observed: &'a Observation, name: &str) -> Option<&'a ListedMember> {
+pub(crate) fn list_entry_named<'a>(
+    observed: &'a Observation,
+    name: &str,
+) -> Option<&'a ListedMember> {
     let mut list = observed.list.iter().flatten();
     list.find(|listed| listed_name(observed, listed) == Some(name))
 }
@@ -70,7 +71,8 @@ pub(crate) fn listed_as<'a>(observed: &'a Observation, name: &str) -> Option<&'a
 pub(crate) fn desired_voters(context: &Context<'_>) -> usize {
     let desired = usize::try_from(context.spec.replicas).unwrap_or(1);
     let replacing = context.identity.replacing.as_ref();
-    let is_listed = replacing.is_some_and(|name| listed_as(context.observed, name).is_some());
+    let is_listed =
+        replacing.is_some_and(|name| list_entry_named(context.observed, name).is_some());
     desired + usize::from(is_listed)
 }
 
@@ -84,8 +86,8 @@ pub(crate) fn may_remove(context: &Context<'_>, listed: &ListedMember) -> bool {
         && !damage_forbids_removal(context, listed)
 }
 
-/// Whether damage to another voter means that this member must stay. A member that is itself failing only waits for
-/// repairs that can still finish: otherwise two failing disks would block each other's replacement.
+/// Whether this member must stay because another voter is corrupt. If this member is failing too, it only stays while
+/// the other's repair can still finish: otherwise two failing disks would block each other's replacement.
 pub(crate) fn damage_forbids_removal(context: &Context<'_>, listed: &ListedMember) -> bool {
     let observed = context.observed;
     let is_intact_copy = member_of(observed, listed).is_some_and(|member| {
@@ -98,7 +100,7 @@ pub(crate) fn damage_forbids_removal(context: &Context<'_>, listed: &ListedMembe
 }
 
 /// Returns the reason of the Progressing condition while a member is being added.
-pub(crate) fn growth_reason(context: &Context<'_>) -> &'static str {
+pub(crate) fn member_add_reason(context: &Context<'_>) -> &'static str {
     let previous = &context.observed.previous;
     if context.identity.replacing.is_some() || previous.voters > previous.replicas {
         reasons::REPLACING_MEMBER
@@ -129,7 +131,6 @@ pub(crate) fn join_list(observed: &Observation) -> Vec<(String, String)> {
     members
 }
 
-// ---------------------------------------------------------------------------------------------
 // Leadership
 
 /// Picks the first of these members that is not the leader, falling back to the leader.
@@ -167,25 +168,24 @@ pub(crate) fn transfer_leadership(context: &Context<'_>, from: u64) -> Option<Ac
     Some(Action::MoveLeader { from, to })
 }
 
-// ---------------------------------------------------------------------------------------------
 // Individual members
 
 /// Whether the member needs a template update. False if restarting it would lose its data.
 pub(crate) fn is_outdated(observed: &Observation, member: &MemberObservation) -> bool {
     member.template_hash != observed.desired_template_hash
         && !member.is_deleting
-        && !is_losing_volume(member)
+        && !is_claim_terminating(member)
         && member.phase != MemberPhase::Recovering
 }
 
 /// Whether the member is down and has an outdated template. The desired template may be the fix, even if Kubernetes
 /// cannot create a Pod from the old one.
-pub(crate) fn needs_template(context: &Context<'_>, member: &MemberObservation) -> bool {
+pub(crate) fn is_down_and_outdated(context: &Context<'_>, member: &MemberObservation) -> bool {
     is_outdated(context.observed, member)
         && !is_repairing(context, member)
         && member.desired_replicas != 0
         && member.probe.response().is_none()
-        && (member.pod.as_ref()).is_none_or(|pod| !pod.is_ready && is_settled(member))
+        && (member.pod.as_ref()).is_none_or(|pod| !pod.is_ready && is_pod_current(member))
 }
 
 /// Whether the member is running a new template with which no member has served yet. A failure may then be caused by
@@ -196,11 +196,11 @@ pub(crate) fn is_canary(context: &Context<'_>, member: &MemberObservation) -> bo
     let is_new =
         observed.rollback.is_none() && good.is_some_and(|good| *good != observed.template_text);
     let has_template = |m: &MemberObservation| m.template_hash == observed.desired_template_hash;
-    let serves = |m: &MemberObservation| m.probe.response().is_some();
+    let is_serving = |m: &MemberObservation| m.probe.response().is_some();
     let pod = member.pod.as_ref();
     is_new
         && has_template(member)
-        && !observed.members.iter().any(|m| has_template(m) && serves(m))
+        && !observed.members.iter().any(|m| has_template(m) && is_serving(m))
         && pod.is_none_or(|pod| pod.node_unresponsive_since.is_none())
 }
 
@@ -210,7 +210,7 @@ pub(crate) fn down_reason(context: &Context<'_>, member: &MemberObservation) -> 
         return Some(damage.message.to_owned());
     }
     let is_node_unresponsive = |pod: &PodObservation| {
-        pod.node_unresponsive_since.is_some_and(|since| context.is_older(since, KUBELET_TIMEOUT))
+        pod.node_unresponsive_since.is_some_and(|since| context.has_elapsed(since, KUBELET_TIMEOUT))
     };
     match (&member.probe, &member.pod) {
         (_, Some(pod)) if is_node_unresponsive(pod) => {
@@ -243,14 +243,14 @@ pub(crate) fn with_cause(
 }
 
 /// Whether the Pod is running its StatefulSet's current template.
-pub(crate) fn is_settled(member: &MemberObservation) -> bool {
+pub(crate) fn is_pod_current(member: &MemberObservation) -> bool {
     let is_current =
         |pod: &PodObservation| !pod.is_terminating && pod.template_hash == member.template_hash;
     member.desired_replicas == 0 || member.pod.as_ref().is_some_and(is_current)
 }
 
 /// Whether the member's volume claim was deleted. Kubernetes keeps the volume until the Pod terminates.
-pub(crate) fn is_losing_volume(member: &MemberObservation) -> bool {
+pub(crate) fn is_claim_terminating(member: &MemberObservation) -> bool {
     member.claim.as_ref().is_some_and(|claim| claim.is_deleting)
 }
 
@@ -259,7 +259,10 @@ pub(crate) fn has_lost_volume(member: &MemberObservation) -> bool {
 }
 
 /// Whether the claim is unbound and has a different storage class from the spec. A claim's class is immutable.
-pub(crate) fn waits_for_other_class(context: &Context<'_>, member: &MemberObservation) -> bool {
+pub(crate) fn is_pending_on_old_storage_class(
+    context: &Context<'_>,
+    member: &MemberObservation,
+) -> bool {
     let claim = member.claim.as_ref();
     let claim = claim.filter(|claim| claim.capacity_bytes == 0 && !claim.is_deleting);
     claim.is_some_and(|claim| match &context.spec.storage.storage_class_name {
@@ -277,9 +280,9 @@ fn lag_entries(observed: &Observation, member: &MemberObservation) -> u64 {
     })
 }
 
-/// Whether the member is too far behind to cover for another one.
+/// Whether the member is too far behind for a rolling restart to proceed.
 pub(crate) fn is_lagging(observed: &Observation, member: &MemberObservation) -> bool {
-    lag_entries(observed, member) > LAG_ENTRIES_MAX
+    lag_entries(observed, member) > MAX_LAG_ENTRIES
 }
 
 /// Whether the learner is so far behind that the leader would reject its promotion.
@@ -319,7 +322,7 @@ pub(crate) fn is_repairing(context: &Context<'_>, member: &MemberObservation) ->
     let quorum_has_returned =
         observed.list.is_some() && available.is_some_and(|c| is_outage(&c.reason));
     let since = available.map_or(since, |c| since.max(c.last_transition_time.0));
-    quorum_has_returned || !context.is_older(since, context.catch_up_timeout())
+    quorum_has_returned || !context.has_elapsed(since, context.catch_up_timeout())
 }
 
 fn is_outage(reason: &str) -> bool {
@@ -334,7 +337,7 @@ pub(crate) fn failure_reason(context: &Context<'_>, voter: &ListedMember) -> Opt
     }
     let name = listed_name(observed, voter).unwrap_or("a member");
     let Some(member) = member_of(observed, voter) else {
-        // If it still had a volume, `revive_member` would have recreated its StatefulSet.
+        // If it still had a volume, `recreate_stateful_set` would have recreated its StatefulSet.
         return Some(format!("{name} has neither a StatefulSet nor a volume"));
     };
     if member.is_fenced {
@@ -346,19 +349,19 @@ pub(crate) fn failure_reason(context: &Context<'_>, voter: &ListedMember) -> Opt
     // Kubernetes cannot create its Pod, and could not create a replacement's either.
     let pod = member.pod.as_ref()?;
     // The readiness probe does a quorum read, so a ready member is only unreachable from the operator.
-    if pod.is_ready || needs_template(context, member) || is_canary(context, member) {
+    if pod.is_ready || is_down_and_outdated(context, member) || is_canary(context, member) {
         return None;
     }
     let waiting = pod.waiting_reason.as_deref().unwrap_or_default();
-    if NEVER_STARTED.iter().any(|reason| waiting.starts_with(reason)) {
+    if START_FAILURE_REASONS.iter().any(|reason| waiting.starts_with(reason)) {
         return None;
     }
     let since = failing_since(context, member)?;
-    let is_old = context.is_older(since, context.unhealthy_after());
-    is_old.then(|| format!("{name} has not served since {since}"))
+    let has_timed_out = context.has_elapsed(since, context.unhealthy_after());
+    has_timed_out.then(|| format!("{name} has been unhealthy since {since}"))
 }
 
-/// Returns since when a member has been in one of these states according to the last status, if it was.
+/// Returns when a member entered its last reported state, if that is one of `states`.
 pub(crate) fn since_in_state(
     observed: &Observation,
     name: &str,
@@ -384,17 +387,17 @@ pub(crate) fn failing_since(
     };
     let started_at = match &member.pod {
         Some(pod) => pod.started_at,
-        None => member.templated_at,
+        None => member.template_applied_at,
     };
     Some(started_at.map_or(since, |at| at.max(since)))
 }
 
-/// Whether a learner has taken longer than `learnerStuckAfter`.
+/// Whether a learner has been starting or unhealthy for longer than `learnerStuckAfter`.
 pub(crate) fn is_stuck(context: &Context<'_>, member: &MemberObservation) -> bool {
     let limit = context.catch_up_timeout();
     let states = [MemberState::Starting, MemberState::Unhealthy];
     since_in_state(context.observed, &member.name, &states)
-        .is_some_and(|since| context.is_older(since, limit))
+        .is_some_and(|since| context.has_elapsed(since, limit))
 }
 
 /// Whether a learner is on a lost node.
@@ -406,16 +409,16 @@ pub(crate) fn is_on_lost_node(context: &Context<'_>, member: &MemberObservation)
     member.probe.response().is_none()
         && pod
             .and_then(|pod| pod.node_unresponsive_since)
-            .is_some_and(|since| context.is_older(since, context.unhealthy_after()))
+            .is_some_and(|since| context.has_elapsed(since, context.unhealthy_after()))
 }
 
-// ---------------------------------------------------------------------------------------------
 // Replacements
 
 /// Returns the members whose replacement started within the last hour.
 fn recent_replacements<'a>(context: &'a Context<'_>) -> impl Iterator<Item = &'a str> {
     let all = context.identity.replacements.iter();
-    all.filter(|(_, at)| !context.is_older(*at, REPLACEMENT_WINDOW)).map(|(name, _)| name.as_str())
+    all.filter(|(_, at)| !context.has_elapsed(*at, REPLACEMENT_WINDOW))
+        .map(|(name, _)| name.as_str())
 }
 
 /// Whether this member's replacement has already been counted against the rate limit.

@@ -1,4 +1,4 @@
-//! The Ready, Reconciling and Stalled conditions, which Helm and Flux read through kstatus. Every kind has all three.
+//! The Ready, Reconciling and Stalled conditions, which Helm and Flux read through kstatus. Every CRD has all three.
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
@@ -40,8 +40,8 @@ impl Readiness {
         Self { state: State::Stalled, ..Self::ready(reason, message) }
     }
 
-    /// Maps the phase of a task or backup.
-    pub(crate) fn of_phase(phase: JobPhase, message: String) -> Self {
+    /// Derives readiness from the phase of a task or backup.
+    pub(crate) fn from_phase(phase: JobPhase, message: String) -> Self {
         match phase {
             JobPhase::Pending => Self::reconciling("Pending", message),
             JobPhase::Running => Self::reconciling("Running", message),

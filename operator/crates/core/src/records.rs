@@ -15,9 +15,9 @@ pub struct BadTemplate {
     pub template_hash: String,
     /// Which member failed to serve, and why.
     pub message: String,
-    /// When it was first rolled back.
+    /// When the template was first rolled back.
     pub first_failure: Timestamp,
-    /// When it was last rolled back.
+    /// When the template was last rolled back.
     pub last_failure: Timestamp,
 }
 
@@ -46,7 +46,7 @@ pub struct RestoreRecord {
     pub task: String,
     /// The cluster whose data is being discarded.
     pub cluster_id: u64,
-    /// The size of its volumes, which the backup's data may need.
+    /// The old cluster's volume size: the minimum for the new volumes.
     pub storage_bytes: u64,
     /// The backup to restore.
     pub source: RestoreSource,

@@ -13,7 +13,7 @@ pub(crate) fn rejection(spec: &ClusterSpec, observed: &Observation) -> Option<(S
     if let Some(message) = &observed.template_error {
         return reject(reasons::INVALID_OVERLAY, message.clone());
     }
-    // A spec that was rolled back to is known good.
+    // After a rollback, `spec` is the last known good spec and needs no further checks.
     if observed.rollback.is_some() {
         return None;
     }
@@ -36,10 +36,10 @@ pub(crate) fn rejection(spec: &ClusterSpec, observed: &Observation) -> Option<(S
     }
     let secret = spec.auth.root_secret_ref.as_ref();
     if let Some(secret) = secret.filter(|_| spec.auth.enabled && !observed.has_root_password) {
-        let message = format!("the Secret {} has no key password", secret.name);
+        let message = format!("the Secret {} has no `password` key", secret.name);
         return reject(reasons::SECRET_NOT_FOUND, message);
     }
-    if let Some(message) = version_jump(spec, observed) {
+    if let Some(message) = version_change_error(spec, observed) {
         return reject(reasons::UNSUPPORTED_VERSION_CHANGE, message);
     }
     if !observed.foreign_objects.is_empty() {
@@ -70,7 +70,7 @@ fn bootstrap_backup_error(spec: &ClusterSpec, observed: &Observation) -> Option<
             let restored = identity?.restored.as_ref()?;
             (restored != desired).then(|| {
                 format!(
-                    "an earlier cluster of this name has left data. To use it, remove bootstrap.restore. To restore \
+                    "data from an earlier cluster with this name still exists. To use it, remove bootstrap.restore. To restore \
                      {desired} instead, delete the ConfigMap {} and the volumes",
                     names::identity(&observed.cluster)
                 )
@@ -79,8 +79,8 @@ fn bootstrap_backup_error(spec: &ClusterSpec, observed: &Observation) -> Option<
     }
 }
 
-/// Returns an error if `bootstrap.restore` was removed before the seed had its data: it would restart empty. The seed
-/// keeps restoring meanwhile, and the spec is accepted once it responds.
+/// Returns an error if `bootstrap.restore` was removed before the restore finished, since the seed would restart empty.
+/// The restore continues, and the spec is accepted once the seed responds.
 fn unfinished_restore_error(spec: &ClusterSpec, observed: &Observation) -> Option<String> {
     let identity = observed.identity.as_ref()?;
     let backup = identity.restored.as_ref().filter(|backup| !backup.is_empty())?;
@@ -92,13 +92,13 @@ fn unfinished_restore_error(spec: &ClusterSpec, observed: &Observation) -> Optio
     (spec.bootstrap.restore.is_none() && identity.restore.is_none() && !has_data).then(|| {
         format!(
             "bootstrap.restore was removed before {backup} was restored. Wait for the restore, or recreate this object \
-             with it. To start empty, delete this object, the ConfigMap {} and the volumes",
+             with bootstrap.restore. To start empty, delete this object, the ConfigMap {} and the volumes",
             names::identity(&observed.cluster)
         )
     })
 }
 
-fn version_jump(spec: &ClusterSpec, observed: &Observation) -> Option<String> {
+fn version_change_error(spec: &ClusterSpec, observed: &Observation) -> Option<String> {
     // Members report the etcd API version, so the MetaStore version comes from the image tags.
     let tags = observed.members.iter();
     let tags = tags.filter_map(|member| member.pod.as_ref()?.image_tag.as_deref());

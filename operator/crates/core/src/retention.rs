@@ -13,11 +13,11 @@ pub struct RetentionCandidate {
     pub name: String,
     /// When it was taken.
     pub taken_at: Timestamp,
-    /// It is stored, and has no known problem.
+    /// The artifact was uploaded, and has no known problem.
     pub is_complete: bool,
-    /// It is stored, but its verification failed or could not run.
-    pub is_unconfirmed: bool,
-    /// It passed a test restore.
+    /// The artifact was uploaded, but its verification failed or could not run.
+    pub has_failed_verification: bool,
+    /// The backup passed a test restore.
     pub is_verified: bool,
     /// Id of the cluster it was taken from, or empty if unknown.
     pub cluster_id: String,
@@ -34,16 +34,16 @@ pub fn expired(
 ) -> Vec<String> {
     let clusters: BTreeSet<_> = backups.iter().map(|backup| &backup.cluster_id).collect();
     let expired = |id: &String| {
-        let of_cluster = backups.iter().filter(|backup| backup.cluster_id == *id);
-        expired_of_cluster(&of_cluster.collect::<Vec<_>>(), rules, time_zone)
+        let cluster_backups = backups.iter().filter(|backup| backup.cluster_id == *id);
+        expired_in_cluster(&cluster_backups.collect::<Vec<_>>(), rules, time_zone)
     };
     clusters.into_iter().flat_map(expired).collect()
 }
 
-/// The newest complete backup and the newest verified one are always kept. Unconfirmed backups are counted separately:
-/// they may be the only copy from their period, but must not displace a good one. Any other backup expires once a
-/// newer complete one exists.
-fn expired_of_cluster(
+/// The newest complete backup and the newest verified one are always kept. Backups that failed verification are counted
+/// separately: they may be the only copy from their period, but must not displace a good one. Any other backup expires
+/// once a newer complete one exists.
+fn expired_in_cluster(
     backups: &[&RetentionCandidate],
     rules: &RetentionSpec,
     time_zone: &TimeZone,
@@ -60,7 +60,11 @@ fn expired_of_cluster(
     };
     let verified = complete.iter().find(|backup| backup.is_verified);
     let mut kept = kept_by_rules(&complete, rules, time_zone);
-    kept.extend(kept_by_rules(&newest_first(|backup| backup.is_unconfirmed), rules, time_zone));
+    kept.extend(kept_by_rules(
+        &newest_first(|backup| backup.has_failed_verification),
+        rules,
+        time_zone,
+    ));
     kept.insert(&newest.name);
     kept.extend(verified.map(|backup| backup.name.as_str()));
     let is_expired = |backup: &&&RetentionCandidate| {
@@ -108,7 +112,7 @@ mod tests {
                 name: (*time).to_owned(),
                 taken_at: time.parse().unwrap(),
                 is_complete: true,
-                is_unconfirmed: false,
+                has_failed_verification: false,
                 is_verified: false,
                 cluster_id: "a".to_owned(),
             })
@@ -127,11 +131,11 @@ mod tests {
             "2026-02-01T02:00:00Z",
             "2026-02-02T01:00:00Z",
         ]);
-        let gone = |rules| expired(&all, &rules, &TimeZone::UTC);
-        assert_eq!(gone(rules(4, 0, 0, 0, 0)), Vec::<String>::new());
-        assert_eq!(gone(rules(0, 0, 2, 0, 0)), ["2026-01-31T23:00:00Z", "2026-02-01T01:00:00Z"]);
-        assert_eq!(gone(rules(0, 0, 0, 0, 2)), ["2026-02-01T01:00:00Z", "2026-02-01T02:00:00Z"]);
-        assert_eq!(gone(rules(0, 0, 0, 0, 0)).len(), 3);
+        let pruned = |rules| expired(&all, &rules, &TimeZone::UTC);
+        assert_eq!(pruned(rules(4, 0, 0, 0, 0)), Vec::<String>::new());
+        assert_eq!(pruned(rules(0, 0, 2, 0, 0)), ["2026-01-31T23:00:00Z", "2026-02-01T01:00:00Z"]);
+        assert_eq!(pruned(rules(0, 0, 0, 0, 2)), ["2026-02-01T01:00:00Z", "2026-02-01T02:00:00Z"]);
+        assert_eq!(pruned(rules(0, 0, 0, 0, 0)).len(), 3);
     }
 
     #[test]
@@ -146,7 +150,7 @@ mod tests {
 
     /// Scenario: the verification Pods are evicted for weeks.
     #[test]
-    fn backups_that_could_not_be_verified_are_kept_by_the_rules_and_displace_no_good_one() {
+    fn backups_that_failed_verification_are_retained_separately() {
         let mut all = backups(&[
             "2026-01-01T00:00:00Z",
             "2026-01-02T00:00:00Z",
@@ -156,14 +160,14 @@ mod tests {
         ]);
         for backup in &mut all[1..4] {
             backup.is_complete = false;
-            backup.is_unconfirmed = true;
+            backup.has_failed_verification = true;
         }
         assert_eq!(expired(&all, &rules(2, 0, 0, 0, 0), &TimeZone::UTC), ["2026-01-02T00:00:00Z"]);
         assert_eq!(expired(&all, &rules(0, 0, 3, 0, 0), &TimeZone::UTC).len(), 0);
     }
 
     #[test]
-    fn a_new_cluster_of_the_same_name_does_not_push_out_the_backups_of_the_lost_one() {
+    fn retention_applies_per_cluster_id() {
         let mut all = backups(&[
             "2026-01-01T00:00:00Z",
             "2026-01-02T00:00:00Z",

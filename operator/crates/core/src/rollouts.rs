@@ -7,9 +7,9 @@ use metastore_operator_api::ClusterSpec;
 use metastore_operator_api::conditions::reasons;
 
 use crate::action::Action;
-use crate::classify::{Class, classify};
+use crate::classify::{ClusterHealth, classify};
 use crate::observation::{ClusterName, MemberObservation, Observation};
-use crate::rules::rollout::is_rolled_by_operator;
+use crate::rules::rollout::is_operator_upgrade_rollout;
 use crate::schedule::window_is_open;
 
 /// A restarted operator waits this long, to discover the rollouts that are already in progress.
@@ -18,7 +18,6 @@ const ROLLOUT_DELAY: SignedDuration = SignedDuration::from_secs(60);
 /// The clusters that hold one of a limited number of rollout slots.
 #[derive(Debug)]
 pub struct Rollouts {
-    /// 0 means unlimited.
     max_clusters: usize,
     first_pass: Option<Timestamp>,
     clusters: BTreeSet<ClusterName>,
@@ -58,9 +57,9 @@ impl Rollouts {
             }
         } else if is_inactive {
             self.clusters.remove(name);
-        } else if !is_rolled_by_operator(observed) {
+        } else if !is_operator_upgrade_rollout(observed) {
             // Release the slot only when healthy: the last restarted member may not be serving yet.
-            if classify(observed) == Class::Healthy {
+            if classify(observed) == ClusterHealth::Healthy {
                 self.clusters.remove(name);
             }
         } else if observed.members.iter().any(has_new_template) {
@@ -81,12 +80,12 @@ impl Rollouts {
     ///
     /// A member that is down needs no slot: restarting it disrupts no client and says nothing about the template.
     pub fn admit(&mut self, name: &ClusterName, observed: &Observation, action: &Action) -> bool {
-        let serves = |member: &String| {
+        let is_serving = |member: &String| {
             let member = observed.member(member);
             member.is_some_and(|member| member.probe.response().is_some())
         };
-        let needs_slot = matches!(action, Action::Roll { name } if serves(name));
-        if !needs_slot || !is_rolled_by_operator(observed) {
+        let needs_slot = matches!(action, Action::Roll { name } if is_serving(name));
+        if !needs_slot || !is_operator_upgrade_rollout(observed) {
             return true;
         }
         let has_slot = self.has_slot(name);

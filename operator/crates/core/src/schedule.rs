@@ -29,7 +29,7 @@ impl Schedule {
     ///
     /// # Errors
     ///
-    /// Returns a message for the user if the expression is invalid or the time zone is unknown.
+    /// [`ScheduleError::Expression`] or [`ScheduleError::TimeZone`] for an invalid argument. The user must fix it.
     pub fn parse(expression: &str, time_zone: &str) -> Result<Self, ScheduleError> {
         let cron = Cron::from_str(expression)
             .map_err(|error| ScheduleError::Expression(expression.to_owned(), error))?;
@@ -46,7 +46,7 @@ impl Schedule {
     }
 
     /// Returns the last occurrence at or before `at`.
-    pub fn last_until(&self, at: Timestamp) -> Option<Timestamp> {
+    pub fn last_at_or_before(&self, at: Timestamp) -> Option<Timestamp> {
         let local = at.to_zoned(self.time_zone.clone());
         let last = self.cron.find_previous_occurrence(&local, true).ok()?;
         Some(last.timestamp())
@@ -64,7 +64,7 @@ pub fn window_is_open(window: &Option<MaintenanceWindow>, now: Timestamp) -> boo
         return false;
     };
     schedule
-        .last_until(now)
+        .last_at_or_before(now)
         .is_some_and(|opened| now.duration_since(opened).unsigned_abs() < duration)
 }
 
@@ -79,7 +79,7 @@ mod tests {
     #[test]
     fn schedule_follows_daylight_saving_time() {
         let schedule = Schedule::parse("30 2 * * *", "Europe/Berlin").unwrap();
-        // Summer: 02:30 there is 00:30 UTC; winter: 01:30 UTC.
+        // Summer: 02:30 in Berlin is 00:30 UTC; winter: 01:30 UTC.
         assert_eq!(
             schedule.next_after(time("2026-07-01T12:00:00Z")),
             Some(time("2026-07-02T00:30:00Z"))
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn a_window_is_open_from_its_schedule_for_its_duration() {
+    fn window_opens_on_schedule_and_closes_after_its_duration() {
         let window = Some(MaintenanceWindow {
             schedule: "0 2 * * *".into(),
             duration: "2h".into(),

@@ -9,14 +9,14 @@ use metastore_operator_api::{
     MemberState, MemberStatus, OperationStatus, Phase, Spread, TlsMode, names,
 };
 
-use crate::classify::{Class, is_healthy, listed_of};
-use crate::damage::{FAILING_STATES, damage, damage_reason, is_silent};
+use crate::classify::{ClusterHealth, is_healthy, list_entry_of};
+use crate::damage::{FAILING_STATES, damage, damage_reason, lacks_storage_report};
 use crate::history;
 use crate::observation::{AlarmKind, MemberObservation, MemberPhase, Observation};
-use crate::queries::{down_reason, has_lost_volume, is_losing_volume, slow_reason, voters};
+use crate::queries::{down_reason, has_lost_volume, is_claim_terminating, slow_reason, voters};
 use crate::readiness::{Readiness, condition, to_seconds};
 use crate::rules::rollout::{
-    ROLLOUT_DEFERRED_TEXT, is_rolled_by_operator, waits_for_other_clusters,
+    ROLLOUT_DEFERRED_TEXT, is_operator_upgrade_rollout, is_rollout_deferred,
 };
 use crate::schedule::window_is_open;
 use crate::step::{Context, Explanation, UNREACHABLE_TEXT};
@@ -27,7 +27,7 @@ use crate::version::Version;
 const MAX_EXPIRY_WARNING: Duration = Duration::from_secs(7 * 86400);
 /// Quota usage at which the status warns.
 const QUOTA_NEAR_PERCENT: i64 = 90;
-/// How late a backup may be before the condition reports it.
+/// How late a backup may be before BackupHealthy becomes false.
 const BACKUP_GRACE_HOURS: i64 = 1;
 
 pub(crate) fn status(context: &Context<'_>, why: &Explanation) -> ClusterStatus {
@@ -88,18 +88,18 @@ fn to_i32(count: usize) -> i32 {
 fn member_status(context: &Context<'_>, member: &MemberObservation) -> MemberStatus {
     let observed = context.observed;
     let response = member.probe.response();
-    let listed = listed_of(observed, member);
+    let listed = list_entry_of(observed, member);
     let (state, message) = member_state(context, member);
     let previous = observed.previous.members.iter().find(|m| m.name == member.name);
     // A member that has just been repaired is not ready yet, so its timer restarts.
-    let still_fails =
-        damage_reason(state).is_some() || (state == MemberState::Unhealthy && is_silent(member));
+    let still_fails = damage_reason(state).is_some()
+        || (state == MemberState::Unhealthy && lacks_storage_report(member));
     let since = previous
         .filter(|previous| {
             previous.state == state || (still_fails && FAILING_STATES.contains(&previous.state))
         })
         .and_then(|previous| previous.since.clone())
-        // A clock that jumped back must neither age a failure nor stop it from aging.
+        // Restart the timer if the clock has jumped back.
         .filter(|since| since.0 <= context.now)
         .or(Some(Time(to_seconds(context.now))));
     let role = match (response, listed) {
@@ -142,7 +142,7 @@ fn member_state(
     if member.desired_replicas == 0 {
         return (MemberState::Stopped, None);
     }
-    let listed = listed_of(observed, member);
+    let listed = list_entry_of(observed, member);
     if listed.is_some_and(|listed| is_healthy(observed, listed)) {
         return match slow_reason(observed, member) {
             Some(why) => (MemberState::Slow, Some(why.into())),
@@ -230,7 +230,6 @@ fn operation(context: &Context<'_>, why: &Explanation) -> Option<OperationStatus
     })
 }
 
-// ---------------------------------------------------------------------------------------------
 // Conditions
 
 /// A condition without its timestamp: status, reason and message.
@@ -285,14 +284,14 @@ fn all_conditions(
 /// Summarizes the other conditions. Backups and member spread are excluded: they must not fail a deployment.
 fn readiness(context: &Context<'_>, status: &ClusterStatus, all: &[Condition]) -> Readiness {
     let (spec, observed) = (context.spec, context.observed);
-    let unless_true = |kind: &str| all.iter().find(|c| c.type_ == kind && c.status != "True");
+    let not_true = |kind: &str| all.iter().find(|c| c.type_ == kind && c.status != "True");
     let with_reason = |reason: &str| all.iter().find(|c| c.reason == reason);
     let waiting = |cause: &Condition| Readiness::reconciling(&cause.reason, &cause.message);
-    if let Some(cause) = unless_true(conditions::ACCEPTED) {
+    if let Some(cause) = not_true(conditions::ACCEPTED) {
         match cause.reason.as_str() {
             // The cluster still matches its spec, and the user could not fix this anyway.
             reasons::OPERATOR_ROLLED_BACK => {}
-            // The same deployment may still create these.
+            // The same Helm release may still create the Secret or install cert-manager.
             reasons::SECRET_NOT_FOUND | reasons::CERT_MANAGER_MISSING => return waiting(cause),
             _ => return Readiness::stalled(&cause.reason, &cause.message),
         }
@@ -309,7 +308,7 @@ fn readiness(context: &Context<'_>, status: &ClusterStatus, all: &[Condition]) -
         {
             return Readiness::reconciling(reasons::HIBERNATED, "members are stopping");
         }
-        return Readiness::ready(reasons::HIBERNATED, "every member is stopped on purpose");
+        return Readiness::ready(reasons::HIBERNATED, "the cluster is hibernated");
     }
     let operation = status.operation.as_ref();
     if let Some(operation) =
@@ -317,9 +316,9 @@ fn readiness(context: &Context<'_>, status: &ClusterStatus, all: &[Condition]) -
     {
         return Readiness::reconciling(&operation.operation, &operation.step);
     }
-    let cause = unless_true(conditions::AVAILABLE)
+    let cause = not_true(conditions::AVAILABLE)
         .or_else(|| [reasons::NOSPACE, reasons::CORRUPT].into_iter().find_map(with_reason))
-        .or_else(|| unless_true(conditions::ALL_MEMBERS_READY));
+        .or_else(|| not_true(conditions::ALL_MEMBERS_READY));
     if let Some(cause) = cause {
         return waiting(cause);
     }
@@ -327,10 +326,10 @@ fn readiness(context: &Context<'_>, status: &ClusterStatus, all: &[Condition]) -
         let message = format!("updating {}", observed.stale_objects.join(", "));
         return Readiness::reconciling(reasons::UPDATING, message);
     }
-    let outdated = unless_true(conditions::ALL_MEMBERS_UPDATED);
+    let outdated = not_true(conditions::ALL_MEMBERS_UPDATED);
     // Between the rolling restarts that enable TLS, all members are briefly up to date.
     let is_enabling_tls = matches!(spec.tls.peer.mode, TlsMode::Allowed | TlsMode::Preferred);
-    if (outdated.is_some() && !is_rolled_by_operator(observed)) || is_enabling_tls {
+    if (outdated.is_some() && !is_operator_upgrade_rollout(observed)) || is_enabling_tls {
         if !window_is_open(&spec.maintenance.window, context.now) {
             let message = "members restart in the next maintenance window";
             return Readiness::ready(reasons::UPDATE_DEFERRED, message);
@@ -344,7 +343,7 @@ fn readiness(context: &Context<'_>, status: &ClusterStatus, all: &[Condition]) -
 
 fn members_spread(context: &Context<'_>) -> ConditionDraft {
     if context.spec.scheduling.spread == Spread::Off || context.spec.replicas == 1 {
-        return ConditionDraft::new(true, reasons::DISABLED, "members are not spread");
+        return ConditionDraft::new(true, reasons::DISABLED, "spreading is disabled");
     }
     match domains_with_quorum(context).first() {
         Some(Domain { key: HOSTNAME, value, .. }) => ConditionDraft::new(
@@ -357,9 +356,7 @@ fn members_spread(context: &Context<'_>) -> ConditionDraft {
             reasons::QUORUM_IN_ONE_ZONE,
             format!("a quorum runs in {key}={value}"),
         ),
-        None => {
-            ConditionDraft::as_expected("no quorum shares a node, or a zone if there are several")
-        }
+        None => ConditionDraft::as_expected("no node, nor one of several zones, hosts a quorum"),
     }
 }
 
@@ -377,14 +374,14 @@ fn accepted(context: &Context<'_>) -> ConditionDraft {
 
 fn available(context: &Context<'_>, why: &Explanation, status: &ClusterStatus) -> ConditionDraft {
     let observed = context.observed;
-    match context.class {
+    match context.health {
         _ if context.spec.hibernated => {
-            ConditionDraft::new(false, reasons::HIBERNATED, "every member is stopped on purpose")
+            ConditionDraft::new(false, reasons::HIBERNATED, "the cluster is hibernated")
         }
-        Class::Uninitialized | Class::Forming => {
+        ClusterHealth::Uninitialized | ClusterHealth::Bootstrapping => {
             ConditionDraft::new(false, reasons::BOOTSTRAPPING, why.text.clone())
         }
-        Class::Healthy | Class::Degraded => {
+        ClusterHealth::Healthy | ClusterHealth::Degraded => {
             let service = format!("Service/{}", observed.cluster);
             // Clients wait for this condition before they connect.
             if !observed.may_serve_clients(context.spec)
@@ -402,12 +399,14 @@ fn available(context: &Context<'_>, why: &Explanation, status: &ClusterStatus) -
                 ConditionDraft::as_expected("the cluster has a quorum")
             }
         }
-        Class::Unreachable => ConditionDraft::unknown(reasons::UNREACHABLE, UNREACHABLE_TEXT),
-        Class::SplitBrain => ConditionDraft::unknown(
+        ClusterHealth::Unreachable => {
+            ConditionDraft::unknown(reasons::UNREACHABLE, UNREACHABLE_TEXT)
+        }
+        ClusterHealth::SplitBrain => ConditionDraft::unknown(
             reasons::SPLIT_BRAIN_SUSPECTED,
             "members belong to different clusters",
         ),
-        Class::QuorumLost => {
+        ClusterHealth::QuorumLost => {
             let responses = observed.responses().count();
             let reason = if responses * 2 > observed.members.len() && observed.leader_id().is_none()
             {
@@ -418,7 +417,7 @@ fn available(context: &Context<'_>, why: &Explanation, status: &ClusterStatus) -
             ConditionDraft::new(
                 false,
                 reason,
-                format!("{responses} of {} members respond", observed.members.len()),
+                format!("{responses} of {} members are responding", observed.members.len()),
             )
         }
     }
@@ -446,11 +445,7 @@ fn degraded(context: &Context<'_>, why: &Explanation, status: &ClusterStatus) ->
         return ConditionDraft::new(true, reason, why.text.clone());
     }
     if context.spec.hibernated {
-        return ConditionDraft::new(
-            false,
-            reasons::HIBERNATED,
-            "every member is stopped on purpose",
-        );
+        return ConditionDraft::new(false, reasons::HIBERNATED, "the cluster is hibernated");
     }
     if observed.alarm(AlarmKind::Corrupt).is_some() {
         return ConditionDraft::new(
@@ -467,7 +462,7 @@ fn degraded(context: &Context<'_>, why: &Explanation, status: &ClusterStatus) ->
         );
     }
     // A member that is restarting for a rolling update will be back shortly.
-    let is_rolled = |name: &str| {
+    let is_restarting = |name: &str| {
         let operation = why.operation.as_ref();
         operation.is_some_and(|(kind, member)| {
             *kind == reasons::ROLLING_UPDATE && member.as_deref() == Some(name)
@@ -477,7 +472,7 @@ fn degraded(context: &Context<'_>, why: &Explanation, status: &ClusterStatus) ->
         .members
         .iter()
         .filter(|m| m.state == MemberState::Fenced || FAILING_STATES.contains(&m.state))
-        .filter(|m| !is_rolled(&m.name) || damage_reason(m.state).is_some())
+        .filter(|m| !is_restarting(&m.name) || damage_reason(m.state).is_some())
         .map(with_message)
         .collect();
     if !down.is_empty() {
@@ -491,13 +486,14 @@ fn degraded(context: &Context<'_>, why: &Explanation, status: &ClusterStatus) ->
             message,
         );
     }
-    let is_rolling = status.members.iter().any(|m| is_rolled(&m.name));
-    if !is_rolling && matches!(context.class, Class::Degraded | Class::QuorumLost) {
+    let is_rolling = status.members.iter().any(|m| is_restarting(&m.name));
+    if !is_rolling && matches!(context.health, ClusterHealth::Degraded | ClusterHealth::QuorumLost)
+    {
         return ConditionDraft::new(true, reasons::MEMBER_DOWN, "a member has no StatefulSet");
     }
     let is_slow = |m: &&MemberStatus| {
         let since = m.since.as_ref().filter(|_| m.state == MemberState::Slow);
-        since.is_some_and(|since| context.is_older(since.0, context.unhealthy_after()))
+        since.is_some_and(|since| context.has_elapsed(since.0, context.unhealthy_after()))
     };
     if let Some(slow) = status.members.iter().find(is_slow) {
         let message = slow.message.as_deref().unwrap_or_default();
@@ -524,7 +520,7 @@ fn with_message(member: &MemberStatus) -> String {
     }
 }
 
-/// Returns the reason for the most severe damage to any member, if there is any.
+/// Returns the condition reason if any member is corrupt or repairing. Corrupt takes precedence.
 fn worst_damage(status: &ClusterStatus) -> Option<&'static str> {
     let is_present = |state: &MemberState| status.members.iter().any(|m| m.state == *state);
     [MemberState::Corrupt, MemberState::Repairing]
@@ -562,8 +558,8 @@ fn all_members_updated(context: &Context<'_>) -> ConditionDraft {
     if outdated.is_empty() {
         ConditionDraft::as_expected("every member is running the desired template")
     } else {
-        let mut message = format!("older templates: {}", outdated.join(", "));
-        if waits_for_other_clusters(context.observed) {
+        let mut message = format!("outdated members: {}", outdated.join(", "));
+        if is_rollout_deferred(context.observed) {
             message = format!("{message}; {ROLLOUT_DEFERRED_TEXT}");
         }
         ConditionDraft::new(false, reasons::MEMBERS_OUTDATED, message)
@@ -571,13 +567,13 @@ fn all_members_updated(context: &Context<'_>) -> ConditionDraft {
 }
 
 fn cluster_id_consistent(context: &Context<'_>) -> ConditionDraft {
-    match context.class {
-        Class::SplitBrain => ConditionDraft::new(
+    match context.health {
+        ClusterHealth::SplitBrain => ConditionDraft::new(
             false,
             reasons::SPLIT_BRAIN_SUSPECTED,
             "members report the id of another cluster; the operator changes nothing until you have removed them",
         ),
-        Class::Uninitialized | Class::Forming => {
+        ClusterHealth::Uninitialized | ClusterHealth::Bootstrapping => {
             ConditionDraft::unknown(reasons::BOOTSTRAPPING, "there is no cluster yet")
         }
         _ => ConditionDraft::as_expected("all members that respond belong to this cluster"),
@@ -602,30 +598,30 @@ fn storage_healthy(context: &Context<'_>, status: &ClusterStatus) -> ConditionDr
         );
     }
     let is_running = |m: &&MemberObservation| m.desired_replicas != 0;
-    let leaving = observed.members.iter().filter(is_running);
-    let leaving = leaving.filter(|m| is_losing_volume(m) || has_lost_volume(m));
-    let leaving: Vec<_> = leaving.map(|m| m.name.as_str()).collect();
-    if !leaving.is_empty() {
+    let affected = observed.members.iter().filter(is_running);
+    let affected = affected.filter(|m| is_claim_terminating(m) || has_lost_volume(m));
+    let affected: Vec<_> = affected.map(|m| m.name.as_str()).collect();
+    if !affected.is_empty() {
         let message =
-            format!("the volume is gone or will be deleted with its Pod: {}", leaving.join(", "));
+            format!("the volume is gone or will be deleted with its Pod: {}", affected.join(", "));
         return ConditionDraft::new(false, reasons::CLAIM_DELETED, message);
     }
     let members = observed.members.iter();
-    let growing = members.filter_map(|m| Some((&m.name, m.claim.as_ref()?)));
-    let growing = growing.filter(|(_, claim)| {
+    let expanding = members.filter_map(|m| Some((&m.name, m.claim.as_ref()?)));
+    let expanding = expanding.filter(|(_, claim)| {
         claim.capacity_bytes > 0 && claim.capacity_bytes < claim.requested_bytes
     });
-    let growing: Vec<_> = growing
+    let expanding: Vec<_> = expanding
         .map(|(name, claim)| match &claim.waiting_reason {
             Some(why) => format!("{name} ({why})"),
             None => name.clone(),
         })
         .collect();
-    if !growing.is_empty() {
+    if !expanding.is_empty() {
         return ConditionDraft::new(
             false,
             reasons::RESIZE_PENDING,
-            format!("volumes that have not grown yet: {}", growing.join(", ")),
+            format!("volume expansion is pending: {}", expanding.join(", ")),
         );
     }
     match &status.capacity {
@@ -635,7 +631,7 @@ fn storage_healthy(context: &Context<'_>, status: &ClusterStatus) -> ConditionDr
             format!("{} % of the quota is used", capacity.quota_used_percent),
         ),
         Some(_) => ConditionDraft::as_expected("there is free space"),
-        None => ConditionDraft::unknown(reasons::UNKNOWN, "no member responds"),
+        None => ConditionDraft::unknown(reasons::UNKNOWN, "no member is responding"),
     }
 }
 
@@ -713,7 +709,7 @@ fn certificates_ready(context: &Context<'_>) -> ConditionDraft {
                 format!("a certificate expires at {end}"),
             )
         }
-        Some(end) => ConditionDraft::as_expected(format!("the first certificate expires at {end}")),
+        Some(end) => ConditionDraft::as_expected(format!("the next certificate expires at {end}")),
         None => ConditionDraft::as_expected("the certificates are valid"),
     }
 }
@@ -738,15 +734,17 @@ fn phase(context: &Context<'_>, status: &ClusterStatus) -> Phase {
     if context.spec.hibernated {
         return Phase::Hibernated;
     }
-    match context.class {
-        Class::Uninitialized => Phase::Pending,
-        Class::Forming => Phase::Bootstrapping,
-        Class::SplitBrain | Class::Unreachable => Phase::Frozen,
-        Class::QuorumLost => Phase::Unavailable,
-        Class::Degraded | Class::Healthy if status.operation.is_some() => Phase::Updating,
-        Class::Degraded => Phase::Degraded,
-        Class::Healthy if !context.observed.alarms.is_empty() => Phase::Degraded,
-        Class::Healthy if status.ready_replicas < context.spec.replicas => Phase::Updating,
-        Class::Healthy => Phase::Running,
+    match context.health {
+        ClusterHealth::Uninitialized => Phase::Pending,
+        ClusterHealth::Bootstrapping => Phase::Bootstrapping,
+        ClusterHealth::SplitBrain | ClusterHealth::Unreachable => Phase::Frozen,
+        ClusterHealth::QuorumLost => Phase::Unavailable,
+        ClusterHealth::Degraded | ClusterHealth::Healthy if status.operation.is_some() => {
+            Phase::Updating
+        }
+        ClusterHealth::Degraded => Phase::Degraded,
+        ClusterHealth::Healthy if !context.observed.alarms.is_empty() => Phase::Degraded,
+        ClusterHealth::Healthy if status.ready_replicas < context.spec.replicas => Phase::Updating,
+        ClusterHealth::Healthy => Phase::Running,
     }
 }

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use metastore_operator_api::{ClusterSpec, ClusterStatus};
 
 use crate::action::{Action, TaskStep};
-use crate::classify::{Class, classify};
+use crate::classify::{ClusterHealth, classify};
 use crate::observation::{Identity, Observation};
 use crate::rejection::rejection;
 
@@ -41,10 +41,10 @@ pub struct Decision {
 pub(crate) struct Context<'a> {
     pub(crate) spec: &'a ClusterSpec,
     pub(crate) observed: &'a Observation,
-    /// Empty until the cluster has an identity. Rules after `bootstrap_cluster` only run once it does.
+    /// Empty until the cluster has an identity. Rules after `bootstrap_cluster` can rely on it.
     pub(crate) identity: &'a Identity,
     pub(crate) now: Timestamp,
-    pub(crate) class: Class,
+    pub(crate) health: ClusterHealth,
     /// Reason and message if the spec is rejected.
     pub(crate) rejection: Option<(String, String)>,
 }
@@ -57,13 +57,13 @@ impl<'a> Context<'a> {
             observed,
             identity: observed.identity.as_ref().unwrap_or(&EMPTY),
             now,
-            class: classify(observed),
+            health: classify(observed),
             rejection: rejection(spec, observed),
         }
     }
 
     /// Whether `limit` has elapsed since `since`. False if the clock has jumped back before `since`.
-    pub(crate) fn is_older(&self, since: Timestamp, limit: Duration) -> bool {
+    pub(crate) fn has_elapsed(&self, since: Timestamp, limit: Duration) -> bool {
         self.now > since && self.now.duration_since(since).unsigned_abs() >= limit
     }
 
@@ -98,18 +98,18 @@ pub(crate) enum Part {
     Space,
     /// Jobs that access the cluster as ordinary clients.
     Jobs,
-    /// Nothing, so no other rule has to wait.
+    /// No part of the cluster: a hold with this scope blocks no changes.
     Nothing,
 }
 
 /// Result of a rule. A rule that has nothing to do returns `None`.
 #[derive(Clone, Debug)]
 pub(crate) enum Step {
-    /// Do this now.
+    /// Perform the action now.
     Act { action: Action, why: Explanation },
-    /// Wait. Later rules that change `what` are skipped; the others may act meanwhile.
+    /// Wait. Later rules that change `scope` are skipped; the others may act meanwhile.
     Hold {
-        what: Part,
+        scope: Part,
         why: Explanation,
         /// Requeue interval.
         interval: Duration,
@@ -141,13 +141,13 @@ impl Step {
     }
 
     /// Waits for something that is in progress.
-    pub(crate) fn hold(what: Part, why: impl Into<String>) -> Self {
-        Self::Hold { what, why: Explanation::new(why), interval: BUSY_INTERVAL, in_backoff: false }
+    pub(crate) fn hold(scope: Part, why: impl Into<String>) -> Self {
+        Self::Hold { scope, why: Explanation::new(why), interval: BUSY_INTERVAL, in_backoff: false }
     }
 
     /// Waits for a user or a timer.
-    pub(crate) fn idle(what: Part, why: impl Into<String>) -> Self {
-        Self::Hold { what, why: Explanation::new(why), interval: IDLE_INTERVAL, in_backoff: false }
+    pub(crate) fn idle(scope: Part, why: impl Into<String>) -> Self {
+        Self::Hold { scope, why: Explanation::new(why), interval: IDLE_INTERVAL, in_backoff: false }
     }
 
     /// Marks the step as part of an operation on one member.
@@ -172,10 +172,10 @@ impl Step {
     ///
     /// Cluster-wide rules are only blocked by a cluster-wide hold, because the rule that protects a cluster without a
     /// quorum must always run.
-    pub(crate) fn holds(&self, part: Part) -> bool {
+    pub(crate) fn blocks(&self, part: Part) -> bool {
         match self {
             Self::Act { .. } => false,
-            Self::Hold { what, .. } => *what == Part::Cluster || *what == part,
+            Self::Hold { scope, .. } => *scope == Part::Cluster || *scope == part,
         }
     }
 
@@ -185,8 +185,8 @@ impl Step {
             Self::Act { action, why } if backed_off.iter().any(|old| action.is_retry_of(old)) => {
                 Self::Hold {
                     // Don't block the rules that may still free a full store.
-                    what: match action {
-                        Action::GrowClaim { .. } => Part::Volumes,
+                    scope: match action {
+                        Action::ExpandVolume { .. } => Part::Volumes,
                         // Keep managing the members until the restore can start.
                         Action::Task {
                             step: TaskStep::TestRestore | TaskStep::SafetyBackup,

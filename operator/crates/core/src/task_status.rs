@@ -12,7 +12,7 @@ use crate::rules::tasks::task_wait_reason;
 
 /// Whether this object duplicates a task that has already started, and so must not run.
 ///
-/// A task restored with its namespace keeps its annotation. One reapplied from Git can only be recognized by name.
+/// A task restored from a namespace backup is recognized by its annotation; one reapplied from Git, by its name.
 pub fn is_duplicate_task(task: &MetaStoreTask, identity: Option<&Identity>) -> bool {
     let metadata = &task.metadata;
     let annotated =
@@ -27,9 +27,10 @@ fn recorded_uid<'a>(task: &MetaStoreTask, identity: &'a Identity) -> Option<&'a 
     started.find(|(name, _)| Some(name) == task.metadata.name.as_ref()).map(|(_, uid)| uid)
 }
 
-/// Returns the record to write before a task has side effects. `None` if it exists, or if the name is generated.
+/// Returns the start record to write before a task has side effects. `None` if the start is already recorded, or if the
+/// task uses `generateName`.
 ///
-/// A dry run, or a task that ends without having started, leaves its name free for the corrected task.
+/// A dry run, or a task that ends without having started, is not recorded, so its name can be reused.
 pub fn task_start_record(
     task: &MetaStoreTask,
     step: &TaskStep,
@@ -45,7 +46,7 @@ pub fn task_start_record(
     is_needed.then_some(IdentityChange::TaskStarted { name, uid })
 }
 
-/// Returns the record to write before the status of a task that has used up its name and failed. `None` if it exists.
+/// Returns the failure record for a started task, to be written before its status. `None` if no new record is needed.
 pub fn task_failure_record(
     task: &MetaStoreTask,
     step: &TaskStep,
@@ -93,7 +94,7 @@ pub fn pending_task_status(
     };
     let result = format!("waiting: {why}");
     status.result = Some(result.clone());
-    Some(with_conditions(task, status, Readiness::of_phase(JobPhase::Pending, result), now))
+    Some(with_conditions(task, status, Readiness::from_phase(JobPhase::Pending, result), now))
 }
 
 /// Returns the status of a task after a step. `outcome` is set if executing the step finished the task.
@@ -111,7 +112,7 @@ pub fn task_status_after(
         (TaskStep::Finish { phase, result } | TaskStep::FinishUndo { phase, result, .. }, None) => {
             (*phase, Some(result.clone()))
         }
-        (TaskStep::Note(result), None) => (JobPhase::Running, result.clone()),
+        (TaskStep::ReportProgress(result), None) => (JobPhase::Running, result.clone()),
         _ => (JobPhase::Running, None),
     };
     match step {
@@ -121,7 +122,7 @@ pub fn task_status_after(
         }
         TaskStep::Defragment(member) => status.completed_members.push(member.clone()),
         TaskStep::FinishUndo { report, .. } => status.undo = Some(report.clone()),
-        // The backup may need the resource quota that the test restore uses. Record the result, so its Job can go.
+        // The backup may need the resource quota that the test restore uses. Record the result before deleting its Job.
         TaskStep::SafetyBackup => {
             let (kind, message) = (conditions::VERIFIED, "the test restore has succeeded".into());
             let generation = task.metadata.generation.unwrap_or(0);
@@ -131,7 +132,7 @@ pub fn task_status_after(
         }
         _ => {}
     }
-    let readiness = Readiness::of_phase(status.phase, status.result.clone().unwrap_or_default());
+    let readiness = Readiness::from_phase(status.phase, status.result.clone().unwrap_or_default());
     with_conditions(task, status, readiness, now)
 }
 

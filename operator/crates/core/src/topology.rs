@@ -15,7 +15,6 @@ pub(crate) const HOSTNAME: &str = "kubernetes.io/hostname";
 pub(crate) struct Domain<'a> {
     pub(crate) key: &'a str,
     pub(crate) value: &'a str,
-    /// The voters in it.
     pub(crate) members: Vec<&'a MemberObservation>,
 }
 
@@ -48,7 +47,7 @@ pub(crate) fn domains_with_quorum<'a>(context: &Context<'a>) -> Vec<Domain<'a>> 
     if scheduling.spread == Spread::Off || voters < 3 {
         return Vec::new();
     }
-    let crowded = |key: &'a String| {
+    let quorum_domain = |key: &'a String| {
         let nodes =
             observed.members.iter().filter_map(|member| member.pod.as_ref()?.node.as_deref());
         let domain = nodes
@@ -58,7 +57,7 @@ pub(crate) fn domains_with_quorum<'a>(context: &Context<'a>) -> Vec<Domain<'a>> 
         let mut values = observed.nodes.iter().filter_map(|node| node.labels.get(key));
         (key == HOSTNAME || values.any(|value| value != domain.value)).then_some(domain)
     };
-    let mut domains: Vec<_> = scheduling.topology_keys.iter().filter_map(crowded).collect();
+    let mut domains: Vec<_> = scheduling.topology_keys.iter().filter_map(quorum_domain).collect();
     domains.sort_by_key(|domain| domain.key != HOSTNAME);
     domains
 }
@@ -99,7 +98,7 @@ pub(crate) fn can_rebalance(context: &Context<'_>, domain: &Domain<'_>) -> bool 
     loads.any(|load| load + 1 < domain.members.len())
 }
 
-/// Whether some node could take over a voter without then hosting a quorum.
+/// Whether some node could host one more voter without then hosting a quorum.
 pub(crate) fn has_spare_node(context: &Context<'_>) -> bool {
     let observed = context.observed;
     let voters = voters(observed).len();
@@ -108,7 +107,7 @@ pub(crate) fn has_spare_node(context: &Context<'_>) -> bool {
     })
 }
 
-/// Whether all nodes that can use the member's volume are cordoned or deleted, as with a local volume during a node upgrade.
+/// Whether every node that can mount the member's volume is cordoned or deleted, as when a local PV's node is drained.
 pub(crate) fn is_stranded(observed: &Observation, member: &MemberObservation) -> bool {
     let Some(affinity) = member.claim.as_ref().and_then(|claim| claim.node_affinity.as_ref())
     else {

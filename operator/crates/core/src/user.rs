@@ -8,7 +8,7 @@ use metastore_operator_api::{
     Access, AppliedPassword, ClusterSpec, MetaStoreCluster, MetaStoreUser, UserStatus,
 };
 
-use crate::classify::{Class, classify};
+use crate::classify::{ClusterHealth, classify};
 use crate::observation::{Login, Observation};
 use crate::readiness::Readiness;
 
@@ -59,13 +59,13 @@ pub fn may_change_users(spec: &ClusterSpec, observed: &Observation) -> bool {
     let is_paused = spec.paused || observed.is_paused_by_annotation;
     spec.auth.enabled
         && observed.login == Login::Operator
-        && matches!(classify(observed), Class::Healthy | Class::Degraded)
+        && matches!(classify(observed), ClusterHealth::Healthy | ClusterHealth::Degraded)
         && !observed.is_mirroring()
         && !observed.is_deleting
         && !is_paused
 }
 
-/// Returns the reason and message why a user cannot be reconciled yet. `None` if it is up to date, or will be after
+/// Returns a reason and message if a user cannot be reconciled yet. `None` if it is up to date, or will be after
 /// the cluster's next reconcile.
 pub fn user_wait_reason(
     user: &MetaStoreUser,
@@ -95,7 +95,7 @@ pub fn user_wait_reason(
     Some((reasons::UNKNOWN, message))
 }
 
-/// Returns a user's status. An error is a reason and a message; with `ReconcileFailed`, the user may still exist.
+/// Returns a user's status. A failed `outcome` holds a condition reason and message.
 pub fn user_status(
     user: &MetaStoreUser,
     outcome: Result<&AppliedPassword, (&str, String)>,
@@ -104,7 +104,7 @@ pub fn user_status(
     let old = user.status.clone().unwrap_or_default();
     let password = outcome.as_ref().ok().copied().cloned().or(old.password);
     let readiness = match outcome {
-        Ok(_) => Readiness::ready(reasons::AS_EXPECTED, "the cluster has the user"),
+        Ok(_) => Readiness::ready(reasons::AS_EXPECTED, "the user is up to date"),
         Err((reason @ reasons::NAME_CONFLICT, message)) => Readiness::stalled(reason, message),
         Err((reason @ reasons::RECONCILE_FAILED, message)) => Readiness::unknown(reason, message),
         Err((reason, message)) => Readiness::reconciling(reason, message),
@@ -120,7 +120,7 @@ pub fn user_changes(
     name: &str,
     permissions: &[(KeyRange, Access)],
     roles: &[String],
-    has_password: bool,
+    is_password_current: bool,
     observed: &UserObservation,
 ) -> Vec<UserChange> {
     let mut changes = Vec::new();
@@ -134,7 +134,7 @@ pub fn user_changes(
     );
     match &observed.roles {
         None => changes.push(UserChange::AddUser),
-        Some(_) if !has_password => changes.push(UserChange::SetPassword),
+        Some(_) if !is_password_current => changes.push(UserChange::SetPassword),
         Some(_) => {}
     }
     let managed_role = format!("{USER_ROLE_PREFIX}{name}");
@@ -155,15 +155,15 @@ fn change_permissions(
 ) {
     let mut ranges: BTreeMap<&KeyRange, Access> = BTreeMap::new();
     for (range, access) in desired {
-        let all = ranges.entry(range).or_insert(*access);
-        *all = all.with(*access);
+        let merged = ranges.entry(range).or_insert(*access);
+        *merged = merged.with(*access);
     }
     for (range, access) in &ranges {
         let same: Vec<_> = current.iter().filter(|(known, _)| known == *range).collect();
         if matches!(same.as_slice(), [(_, known)] if known == access) {
             continue;
         }
-        // A new grant only replaces the first permission for a key. Others must be revoked first, and briefly lapse.
+        // A grant only overwrites the first permission with the same key. Any other must be revoked and regranted.
         let first = current.iter().find(|((key, _), _)| *key == range.0);
         let is_replaced = same.len() == 1 && first.is_some_and(|(known, _)| known == *range);
         if !same.is_empty() && !is_replaced {

@@ -51,21 +51,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_next_minor_version_is_reachable() {
-        let reach = |from: &str, to: &str, down| {
+    fn upgrades_cannot_skip_a_minor_version() {
+        let is_allowed = |from: &str, to: &str, allow_downgrade| {
             is_version_change_allowed(
                 Version::parse(from).unwrap(),
                 Version::parse(to).unwrap(),
-                down,
+                allow_downgrade,
             )
         };
-        assert!(reach("1.4.2", "1.4.3", false));
-        assert!(reach("1.4.2", "v1.5.0", false));
-        assert!(!reach("1.4.2", "1.6.0", false));
-        assert!(!reach("1.4.2", "2.0.0", true));
-        assert!(!reach("1.4.2", "1.4.1", false));
-        assert!(reach("1.4.2", "1.4.1", true));
-        assert!(!reach("1.4.2", "1.3.9", true));
+        assert!(is_allowed("1.4.2", "1.4.3", false));
+        assert!(is_allowed("1.4.2", "v1.5.0", false));
+        assert!(!is_allowed("1.4.2", "1.6.0", false));
+        assert!(!is_allowed("1.4.2", "2.0.0", true));
+        assert!(!is_allowed("1.4.2", "1.4.1", false));
+        assert!(is_allowed("1.4.2", "1.4.1", true));
+        assert!(!is_allowed("1.4.2", "1.3.9", true));
     }
 
     #[test]

@@ -20,10 +20,8 @@ use rand::{Rng, SeedableRng};
 use serde_json::json;
 
 /// The most steps that a backup may take, whatever happens to its Jobs.
-const STEPS_MAX: usize = 60;
-/// The number of random histories per test run.
-const HISTORIES: u64 = 500;
-/// The TTL of a finished Job.
+const MAX_STEPS: usize = 60;
+const RUNS: u64 = 500;
 const HOUR: SignedDuration = SignedDuration::from_hours(1);
 
 fn spec() -> BackupSpec {
@@ -69,7 +67,7 @@ impl World {
         let awaited = awaited_job(&self.observed.status, self.observed.is_expired);
         for (purpose, job) in &mut self.jobs {
             if *job == JobState::Running && random.random_bool(0.5) {
-                *job = self::end(purpose, random);
+                *job = random_job_outcome(purpose, random);
                 self.has_artifact = match *purpose {
                     "backup" => true,
                     "delete" if matches!(job, JobState::Succeeded(_)) => false,
@@ -83,7 +81,7 @@ impl World {
         match decision.action {
             BackupAction::Wait(_) => {}
             BackupAction::Delete => self.is_deleted = true,
-            BackupAction::Start { purpose, .. } => {
+            BackupAction::StartJob { purpose, .. } => {
                 self.jobs.insert(purpose.as_str(), JobState::Running);
             }
         }
@@ -94,7 +92,7 @@ impl World {
     }
 }
 
-fn end(purpose: &str, random: &mut StdRng) -> JobState {
+fn random_job_outcome(purpose: &str, random: &mut StdRng) -> JobState {
     JobState::Succeeded(match (random.random_range(0..6), purpose) {
         (0, _) => return JobState::Failed("no room".into()),
         // Kubernetes has deleted the Job or its Pod.
@@ -114,7 +112,7 @@ fn end(purpose: &str, random: &mut StdRng) -> JobState {
 /// the object.
 #[test]
 fn every_backup_finishes_and_is_deleted_on_expiry() {
-    for seed in metastore_mutations::seeds(HISTORIES).with_regressions(&[14299682808861080638]) {
+    for seed in metastore_mutations::seeds(RUNS).with_regressions(&[14299682808861080638]) {
         let mut random = StdRng::seed_from_u64(seed);
         let mut world = World {
             spec: spec(),
@@ -124,15 +122,15 @@ fn every_backup_finishes_and_is_deleted_on_expiry() {
             is_deleted: false,
             now: now(),
         };
-        let is_over = |world: &World| {
+        let is_finished = |world: &World| {
             matches!(world.observed.status.phase, JobPhase::Succeeded | JobPhase::Failed)
         };
-        for _ in 0..STEPS_MAX {
+        for _ in 0..MAX_STEPS {
             world.step(&mut random);
         }
-        assert!(is_over(&world), "seed {seed}: {:?}", world.observed.status);
+        assert!(is_finished(&world), "seed {seed}: {:?}", world.observed.status);
         world.observed.is_expired = true;
-        for _ in 0..STEPS_MAX {
+        for _ in 0..MAX_STEPS {
             if !world.is_deleted {
                 // Kubernetes garbage-collects the failed delete Job, so a new one can retry.
                 if let Some(JobState::Failed(_)) = world.jobs.get("delete") {
@@ -186,7 +184,7 @@ fn backup_reports_why_its_job_is_pending() {
 /// Returns the artifact path for a new backup object.
 fn new_artifact(spec: &BackupSpec, observed: &BackupObservation) -> String {
     match decide_backup(spec, observed, now()).action {
-        BackupAction::Start { purpose: JobPurpose::Backup, artifact, .. } => artifact,
+        BackupAction::StartJob { purpose: JobPurpose::Backup, artifact, .. } => artifact,
         other => panic!("{other:?}"),
     }
 }
@@ -228,7 +226,7 @@ fn failed_deletion_backs_off_and_is_reported() {
         observed.status = decision.status;
         passes += 1;
         match decision.action {
-            BackupAction::Start { .. } => {
+            BackupAction::StartJob { .. } => {
                 attempts += 1;
                 observed.job = JobState::Failed("AccessDenied".into());
             }
@@ -263,7 +261,7 @@ fn scheduled(name: &str, phase: JobPhase, run_now: Option<&str>) -> ScheduledBac
             name: name.into(),
             taken_at: now(),
             is_complete: phase == JobPhase::Succeeded,
-            is_unconfirmed: false,
+            has_failed_verification: false,
             is_verified: false,
             cluster_id: "77".into(),
         },
@@ -277,26 +275,26 @@ fn run_now_waits_for_the_running_backup_and_runs_once() {
     let mut observed = ScheduleObservation {
         name: "nightly".into(),
         created_at: Some(now()),
-        run_now: Some("please".into()),
+        run_now: Some("run-1".into()),
         backups: vec![scheduled("nightly-1", JobPhase::Running, None)],
         ..ScheduleObservation::default()
     };
-    let waits = decide_schedule(&schedule(), &observed, now());
-    assert_eq!(waits.new_backup, None);
+    let waiting = decide_schedule(&schedule(), &observed, now());
+    assert_eq!(waiting.new_backup, None);
     // A status that changed on every reconcile would trigger reconciles forever.
-    observed.status = waits.status;
+    observed.status = waiting.status;
     let later = now() + SignedDuration::from_secs(5);
     assert_eq!(decide_schedule(&schedule(), &observed, later).status, observed.status);
 
     observed.backups[0].phase = JobPhase::Succeeded;
     let triggered = decide_schedule(&schedule(), &observed, later);
     let (name, trigger) = triggered.new_backup.unwrap();
-    assert_eq!(trigger.as_deref(), Some("please"));
+    assert_eq!(trigger.as_deref(), Some("run-1"));
     // The backup was created, but the status update was lost.
-    observed.backups.push(scheduled(&name, JobPhase::Pending, Some("please")));
+    observed.backups.push(scheduled(&name, JobPhase::Pending, Some("run-1")));
     let again = decide_schedule(&schedule(), &observed, later);
     assert_eq!(again.new_backup, None);
-    assert_eq!(again.status.last_run_now.as_deref(), Some("please"));
+    assert_eq!(again.status.last_run_now.as_deref(), Some("run-1"));
 }
 
 #[test]

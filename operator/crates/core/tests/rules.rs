@@ -15,7 +15,7 @@ use metastore_operator_api::{
 use metastore_operator_core::{
     Action, Alarm, AlarmKind, BadTemplate, ClaimObservation, Decision, EffectiveSpec, Identity,
     IdentityChange, JobState, ListedMember, Login, MemberObservation, MemberPhase, Observation,
-    PodObservation, Probe, ProbeResponse, RestoreRecord, Rollouts, SpecContext, Start,
+    PodObservation, Probe, ProbeResponse, RestoreRecord, Rollouts, SpecContext, StartMode,
     TaskObservation, TaskStep, change_identity, decide, task_wait_reason,
 };
 
@@ -60,7 +60,7 @@ fn healthy(replicas: u64) -> (ClusterSpec, Observation) {
         desired_template_hash: HASH.into(),
         desired_storage_bytes: 10 << 30,
         quota_bytes: 9 << 30,
-        fresh_name: "c-fresh".into(),
+        next_member_name: "c-fresh".into(),
         ..Observation::default()
     };
     (spec, observed)
@@ -124,7 +124,7 @@ fn set_state_for(observed: &mut Observation, name: &str, state: MemberState, sec
     });
 }
 
-fn state_of(decision: &Decision, kind: &str) -> (String, String) {
+fn condition_of(decision: &Decision, kind: &str) -> (String, String) {
     let condition = decision.status.conditions.iter().find(|c| c.type_ == kind).unwrap();
     (condition.status.clone(), condition.reason.clone())
 }
@@ -152,10 +152,10 @@ fn healthy_cluster_needs_no_action() {
     for kind in
         ["Accepted", "Available", "AllMembersReady", "AllMembersUpdated", "ClusterIDConsistent"]
     {
-        assert_eq!(state_of(&decision, kind).0, "True", "{kind}");
+        assert_eq!(condition_of(&decision, kind).0, "True", "{kind}");
     }
     for kind in ["Progressing", "Degraded", "Paused"] {
-        assert_eq!(state_of(&decision, kind).0, "False", "{kind}");
+        assert_eq!(condition_of(&decision, kind).0, "False", "{kind}");
     }
     assert_eq!(decision.status.conditions.len(), conditions::CLUSTER_CONDITIONS.len());
 }
@@ -189,13 +189,17 @@ fn paused_and_rejected_clusters_are_only_observed() {
     spec.paused = true;
     let decision = decide(&spec, &observed, now());
     assert!(is_wait(&decision));
-    assert_eq!(state_of(&decision, "Paused"), ("True".into(), "Spec".into()));
+    assert_eq!(condition_of(&decision, "Paused"), ("True".into(), "Spec".into()));
     spec.paused = false;
     observed.template_error = Some("no".into());
     let decision = decide(&spec, &observed, now());
     assert!(is_wait(&decision));
-    assert_eq!(state_of(&decision, "Accepted"), ("False".into(), "InvalidOverlay".into()));
-    assert_eq!(state_of(&decision, "Available").0, "True", "running members are still observed");
+    assert_eq!(condition_of(&decision, "Accepted"), ("False".into(), "InvalidOverlay".into()));
+    assert_eq!(
+        condition_of(&decision, "Available").0,
+        "True",
+        "running members are still observed"
+    );
 }
 
 /// Members cannot reach each other once their certificates expire.
@@ -264,7 +268,7 @@ fn invalid_spec_is_rejected_with_a_reason() {
                 spec.auth.root_secret_ref = Some(LocalReference { name });
             },
             "SecretNotFound",
-            "the Secret nowhere has no key password",
+            "the Secret nowhere has no `password` key",
         ),
         (
             |spec, _| spec.version = Some("0.4.0".into()),
@@ -283,12 +287,12 @@ fn invalid_spec_is_rejected_with_a_reason() {
             member.pod.as_mut().unwrap().image_tag = Some("0.2.0".into());
         }
         let decision = decide(&spec, &observed, now());
-        assert_eq!(state_of(&decision, "Accepted").0, "True", "{reason}");
+        assert_eq!(condition_of(&decision, "Accepted").0, "True", "{reason}");
         change(&mut spec, &mut observed);
         let decision = decide(&spec, &observed, now());
         assert!(is_wait(&decision), "{:?}", decision.action);
         let rejected = ("False".into(), (*reason).to_owned());
-        assert_eq!(state_of(&decision, "Accepted"), rejected);
+        assert_eq!(condition_of(&decision, "Accepted"), rejected);
         assert!(decision.why.contains(message_part), "{}", decision.why);
     }
 }
@@ -341,15 +345,15 @@ fn stale_restore_step_is_a_no_op() {
         task: "back".into(),
         cluster_id: 8,
         storage_bytes: 1 << 30,
-        source: RestoreSource::of_artifact(BackupStore::default(), "n/c/8/a.db"),
+        source: RestoreSource::from_artifact(BackupStore::default(), "n/c/8/a.db"),
         min_revision: 5,
         is_clearing: true,
     };
     let restored = observed.identity.clone().unwrap();
-    for late in
+    for stale in
         [IdentityChange::Rebootstrap("m9".into()), IdentityChange::RestoreStarted(Box::new(record))]
     {
-        let changed = change_identity(restored.clone(), &late, &observed, now());
+        let changed = change_identity(restored.clone(), &stale, &observed, now());
         assert_eq!(changed, restored);
     }
 }
@@ -372,8 +376,8 @@ fn rejected_action_does_not_block_other_actions() {
     assert_eq!(
         desired,
         [
-            Action::ApplyStaticObjects,
-            Action::GrowClaim { name: "m1".into(), bytes: 20 << 30 },
+            Action::ApplySharedObjects,
+            Action::ExpandVolume { name: "m1".into(), bytes: 20 << 30 },
             Action::UpdateIdentity(IdentityChange::ReplacementStarted("m3".into())),
         ]
     );
@@ -387,7 +391,7 @@ fn full_volumes_grow_without_a_quorum() {
     }
     observed.list = None;
     observed.desired_storage_bytes = 20 << 30;
-    assert!(matches!(decide(&spec, &observed, now()).action, Action::GrowClaim { .. }));
+    assert!(matches!(decide(&spec, &observed, now()).action, Action::ExpandVolume { .. }));
 }
 
 #[test]
@@ -400,7 +404,7 @@ fn root_password_is_synced_from_its_secret() {
     observed.login = Login::OnlyRoot;
     assert_eq!(decide(&spec, &observed, now()).action, Action::EnableAuth);
     // Both Secrets were lost and have been regenerated.
-    observed.login = Login::Refused;
+    observed.login = Login::Rejected;
     observed.list = None;
     observed.root_secret_version = "5".into();
     let name = "m2".to_owned();
@@ -409,7 +413,7 @@ fn root_password_is_synced_from_its_secret() {
     observed.members[1].template_hash = "password-5".into();
     let decision = decide(&spec, &observed, now());
     assert!(is_wait(&decision));
-    assert_eq!(state_of(&decision, "Degraded"), ("True".into(), "PasswordRejected".into()));
+    assert_eq!(condition_of(&decision, "Degraded"), ("True".into(), "PasswordRejected".into()));
     // The Secret's password has changed again.
     observed.root_secret_version = "6".into();
     assert_eq!(decide(&spec, &observed, now()).action, reset);
@@ -430,7 +434,7 @@ fn single_member_gets_time_to_reset_the_password() {
     observed.root_secret_version = "5".into();
     let member = &mut observed.members[0];
     member.template_hash = "password-5".into();
-    member.templated_at = Some(ago(10));
+    member.template_applied_at = Some(ago(10));
     member.probe = Probe::Failed("no response".into());
     let pod = member.pod.take();
     assert!(is_wait(&decide(&spec, &observed, now())), "it has no Pod yet");
@@ -440,7 +444,7 @@ fn single_member_gets_time_to_reset_the_password() {
         ..pod
     });
     assert!(is_wait(&decide(&spec, &observed, now())), "the Pod is starting");
-    observed.members[0].templated_at = Some(ago(300));
+    observed.members[0].template_applied_at = Some(ago(300));
     let name = "m1".to_owned();
     assert_eq!(decide(&spec, &observed, now()).action, Action::Roll { name });
 }
@@ -463,7 +467,7 @@ fn cluster_id_mismatch_freezes_the_cluster() {
     }
     let decision = decide(&spec, &observed, now());
     assert!(is_wait(&decision));
-    assert_eq!(state_of(&decision, "ClusterIDConsistent").0, "False");
+    assert_eq!(condition_of(&decision, "ClusterIDConsistent").0, "False");
     assert_eq!(decision.status.phase, Phase::Frozen);
     observed.stale_objects = vec!["Service/c".into()];
     assert!(is_wait(&decide(&spec, &observed, now())));
@@ -478,8 +482,8 @@ fn members_are_left_alone_while_the_operator_is_partitioned() {
     observed.list = None;
     let decision = decide(&spec, &observed, now());
     assert!(is_wait(&decision));
-    assert_eq!(state_of(&decision, "Available"), ("Unknown".into(), "Unreachable".into()));
-    // Nor does it restart a member that has an old template and appears to be down.
+    assert_eq!(condition_of(&decision, "Available"), ("Unknown".into(), "Unreachable".into()));
+    // Nor does the operator restart a member that has an old template and appears to be down.
     fail(&mut observed, 3);
     let member = &mut observed.members[2];
     member.template_hash = "old".into();
@@ -488,15 +492,15 @@ fn members_are_left_alone_while_the_operator_is_partitioned() {
     // Rotating by deleting all Secrets also deletes the operator's client certificate, which must be reissued.
     observed.stale_objects = vec!["Secret/c-client-tls".into()];
     let decision = decide(&spec, &observed, now());
-    assert_eq!(decision.action, Action::ApplyStaticObjects);
-    assert_eq!(state_of(&decision, "Available").0, "Unknown");
+    assert_eq!(decision.action, Action::ApplySharedObjects);
+    assert_eq!(condition_of(&decision, "Available").0, "Unknown");
 }
 
 #[test]
 fn cluster_does_not_bootstrap_over_existing_volumes() {
     let spec = ClusterSpec::default();
     let mut observed = Observation {
-        fresh_name: "c-fresh".into(),
+        next_member_name: "c-fresh".into(),
         desired_template_hash: HASH.into(),
         ..Observation::default()
     };
@@ -519,8 +523,8 @@ fn cluster_does_not_bootstrap_over_existing_volumes() {
     fail(&mut observed, 1);
     assert_advice(&observed);
     observed.members = vec![member(1)];
-    let adopts = Action::AdoptIdentity { cluster_id: 7 };
-    assert_eq!(decide(&spec, &observed, now()).action, adopts);
+    let adopt = Action::AdoptIdentity { cluster_id: 7 };
+    assert_eq!(decide(&spec, &observed, now()).action, adopt);
 }
 
 /// The identity ConfigMap and all StatefulSets are lost.
@@ -532,10 +536,10 @@ fn members_are_started_to_recover_a_lost_identity() {
     let mut members = std::mem::take(&mut observed.members);
     observed.orphan_claims = vec!["m1".into(), "m2".into(), "m3".into()];
     for name in ["m1", "m2"] {
-        let start = Start::Run;
+        let start = StartMode::Run;
         let name = name.to_owned();
         assert_eq!(decide(&spec, &observed, now()).action, Action::CreateMember { name, start });
-        // Without a quorum it does not respond.
+        // Without a quorum, the member does not respond.
         observed.orphan_claims.remove(0);
         observed.members.push(members.remove(0));
         let id = observed.members.len();
@@ -563,12 +567,15 @@ fn cluster_never_bootstraps_twice() {
     observed.list = None;
     for _ in 0..2 {
         let decision = decide(&spec, &observed, now());
-        assert!(!matches!(decision.action, Action::CreateMember { start: Start::Bootstrap, .. }));
+        assert!(!matches!(
+            decision.action,
+            Action::CreateMember { start: StartMode::Bootstrap, .. }
+        ));
         observed.orphan_claims = vec!["m1".into()];
     }
     assert_eq!(
         decide(&spec, &observed, now()).action,
-        Action::CreateMember { name: "m1".into(), start: Start::Run }
+        Action::CreateMember { name: "m1".into(), start: StartMode::Run }
     );
 }
 
@@ -587,8 +594,8 @@ fn hibernation_stops_the_leader_last() {
     assert_eq!(stopped.last().map(String::as_str), Some("m1"));
     let decision = decide(&spec, &observed, now());
     assert!(is_wait(&decision));
-    assert_eq!(state_of(&decision, "Available"), ("False".into(), "Hibernated".into()));
-    assert_eq!(state_of(&decision, "Degraded"), ("False".into(), "Hibernated".into()));
+    assert_eq!(condition_of(&decision, "Available"), ("False".into(), "Hibernated".into()));
+    assert_eq!(condition_of(&decision, "Degraded"), ("False".into(), "Hibernated".into()));
 }
 
 #[test]
@@ -601,7 +608,7 @@ fn quorum_loss_triggers_no_automatic_recovery() {
     observed.list = None;
     let decision = decide(&spec, &observed, now());
     assert!(is_wait(&decision), "{:?}", decision.action);
-    assert_eq!(state_of(&decision, "Available"), ("False".into(), "QuorumLost".into()));
+    assert_eq!(condition_of(&decision, "Available"), ("False".into(), "QuorumLost".into()));
 }
 
 fn task(spec: TaskSpec) -> TaskObservation {
@@ -673,7 +680,7 @@ fn quorum_recovery_requires_consent_with_the_cluster_id() {
         observed.members[id - 1].pod = None;
         observed.members[id - 1].probe = Probe::Skipped;
     }
-    // Without a quorum its pod is not ready either.
+    // Without a quorum, the survivor's Pod is not ready either.
     fail(&mut observed, 1);
     assert_eq!(
         decide(&spec, &observed, now()).action,
@@ -703,8 +710,8 @@ fn full_store_is_compacted_and_disarmed_while_a_member_is_down() {
     let alarm = Alarm { member_id: 2, kind: AlarmKind::Nospace };
     observed.alarms = vec![alarm];
     fail(&mut observed, 3);
-    let compacts = Action::CompactForSpace { revision: 100 };
-    assert_eq!(decide(&spec, &observed, now()).action, compacts);
+    let compaction = Action::CompactForSpace { revision: 100 };
+    assert_eq!(decide(&spec, &observed, now()).action, compaction);
     compacted(&mut observed);
     assert_eq!(decide(&spec, &observed, now()).action, Action::Disarm(alarm));
     let Probe::Responded(response) = &mut observed.members[1].probe else {
@@ -728,7 +735,7 @@ fn full_store_grows_its_volumes_in_steps_up_to_max_size() {
             response.db_quota_bytes = 9 << 30;
         }
     }
-    let grow_m1 = |bytes: u64| Action::GrowClaim { name: "m1".into(), bytes };
+    let grow_m1 = |bytes: u64| Action::ExpandVolume { name: "m1".into(), bytes };
     // 10 Gi plus 15%, in whole mebibytes.
     assert_eq!(decide(&spec, &observed, now()).action, grow_m1(11776 << 20));
     // An explicit quota does not grow with the volumes, so expanding them would not help.
@@ -740,25 +747,25 @@ fn full_store_grows_its_volumes_in_steps_up_to_max_size() {
     observed.desired_storage_bytes = 11776 << 20;
     observed.quota_bytes = (11776 << 20) / 10 * 9;
     observed.desired_template_hash = "larger quota".into();
-    let claim_of = |observed: &mut Observation, at: usize, requested: u64, capacity: u64| {
+    let set_claim_size = |observed: &mut Observation, at: usize, requested: u64, capacity: u64| {
         let claim = observed.members[at].claim.as_mut().unwrap();
         claim.requested_bytes = requested << 20;
         claim.capacity_bytes = capacity << 20;
     };
-    claim_of(&mut observed, 0, 11776, 11776);
-    let grow_claim = |name: &str| Action::GrowClaim { name: name.into(), bytes: 11776 << 20 };
-    assert_eq!(decide(&spec, &observed, now()).action, grow_claim("m2"));
-    claim_of(&mut observed, 1, 11776, 11776);
-    assert_eq!(decide(&spec, &observed, now()).action, grow_claim("m3"));
-    claim_of(&mut observed, 2, 11776, 10240);
+    set_claim_size(&mut observed, 0, 11776, 11776);
+    let expand_volume = |name: &str| Action::ExpandVolume { name: name.into(), bytes: 11776 << 20 };
+    assert_eq!(decide(&spec, &observed, now()).action, expand_volume("m2"));
+    set_claim_size(&mut observed, 1, 11776, 11776);
+    assert_eq!(decide(&spec, &observed, now()).action, expand_volume("m3"));
+    set_claim_size(&mut observed, 2, 11776, 10240);
     // A full store does not wait for the maintenance window.
     spec.maintenance.window = Some(metastore_operator_api::MaintenanceWindow {
         schedule: "0 2 * * *".into(),
         duration: "1h".into(),
         time_zone: "UTC".into(),
     });
-    let rolls = Action::Roll { name: "m2".into() };
-    assert_eq!(decide(&spec, &observed, now()).action, rolls);
+    let restart = Action::Roll { name: "m2".into() };
+    assert_eq!(decide(&spec, &observed, now()).action, restart);
     for member in &mut observed.members {
         member.template_hash = "larger quota".into();
         member.pod.as_mut().unwrap().template_hash = "larger quota".into();
@@ -767,19 +774,19 @@ fn full_store_grows_its_volumes_in_steps_up_to_max_size() {
             response.db_in_use_bytes = 11 << 30;
         }
     }
-    let waits = decide(&spec, &observed, now());
-    assert!(is_wait(&waits), "the volume of m3 has not grown yet: {:?}", waits.action);
-    claim_of(&mut observed, 2, 11776, 11776);
+    let waiting = decide(&spec, &observed, now());
+    assert!(is_wait(&waiting), "the volume of m3 has not grown yet: {:?}", waiting.action);
+    set_claim_size(&mut observed, 2, 11776, 11776);
     assert_eq!(decide(&spec, &observed, now()).action, grow_m1(12 << 30));
 
     // The volumes have reached their maximum size.
     observed.desired_storage_bytes = 12 << 30;
     for at in 0..3 {
-        claim_of(&mut observed, at, 12 << 10, 12 << 10);
+        set_claim_size(&mut observed, at, 12 << 10, 12 << 10);
     }
     let decision = decide(&spec, &observed, now());
     assert!(is_wait(&decision), "{:?}", decision.action);
-    assert_eq!(state_of(&decision, "Degraded"), ("True".into(), "NoSpace".into()));
+    assert_eq!(condition_of(&decision, "Degraded"), ("True".into(), "NoSpace".into()));
     for member in &mut observed.members {
         if let Probe::Responded(response) = &mut member.probe {
             response.db_in_use_bytes = 9 << 30;
@@ -802,9 +809,9 @@ fn rejected_volume_expansion_does_not_block_tasks_or_compaction() {
             response.db_in_use_bytes = 9 << 30;
         }
     }
-    let grows = decide(&spec, &observed, now()).action;
-    assert!(matches!(grows, Action::GrowClaim { .. }), "{grows:?}");
-    observed.backed_off = vec![grows];
+    let expansion = decide(&spec, &observed, now()).action;
+    assert!(matches!(expansion, Action::ExpandVolume { .. }), "{expansion:?}");
+    observed.backed_off = vec![expansion];
     let decision = decide(&spec, &observed, now());
     assert!(is_wait(&decision) && decision.in_backoff, "{:?}", decision.action);
     observed.tasks = vec![task(TaskSpec { defrag: Some(DefragTask {}), ..TaskSpec::default() })];
@@ -845,7 +852,7 @@ fn corrupt_member_is_fenced_and_replaced() {
     );
 }
 
-/// A cluster that has cut over from this one raises such an alarm to block writes here.
+/// At cutover, a live migration raises this alarm in its source cluster to block writes.
 #[test]
 fn alarm_for_an_unknown_member_is_not_disarmed() {
     let (spec, mut observed) = healthy(3);
@@ -862,7 +869,10 @@ fn replacements_are_rate_limited_per_hour() {
     observed.identity.as_mut().unwrap().replacements = vec![("m0".into(), ago(600))];
     let decision = decide(&spec, &observed, now());
     assert!(is_wait(&decision), "{:?}", decision.action);
-    assert_eq!(state_of(&decision, "Degraded"), ("True".into(), "ReplacementRateLimited".into()));
+    assert_eq!(
+        condition_of(&decision, "Degraded"),
+        ("True".into(), "ReplacementRateLimited".into())
+    );
     observed.identity.as_mut().unwrap().replacements = vec![("m0".into(), ago(4000))];
     assert!(!is_wait(&decide(&spec, &observed, now())));
 }
@@ -889,7 +899,7 @@ fn with_new_template(waiting_reason: &str, seconds: u64) -> (ClusterSpec, Observ
     (spec, observed)
 }
 
-fn marked_bad(decision: &Decision) -> Option<&BadTemplate> {
+fn bad_template_of(decision: &Decision) -> Option<&BadTemplate> {
     match &decision.action {
         Action::UpdateIdentity(IdentityChange::BadTemplate(bad)) => Some(bad),
         _ => None,
@@ -905,7 +915,7 @@ fn template_with_a_bad_image_is_marked_bad_with_the_reason() {
     assert!(decision.why.contains(image), "{}", decision.why);
     let (spec, observed) = with_new_template(image, 121);
     let decision = decide(&spec, &observed, now());
-    let bad = marked_bad(&decision).unwrap();
+    let bad = bad_template_of(&decision).unwrap();
     assert_eq!((bad.generation, bad.template_hash.as_str()), (4, HASH));
     assert!(bad.message.contains(image), "{}", bad.message);
 }
@@ -934,13 +944,13 @@ fn status_reports_a_rollout_deferred_for_other_clusters() {
 
 /// An autoscaler takes minutes to provision a node.
 #[test]
-fn unschedulable_pod_gets_longer_before_rollback() {
+fn unschedulable_pod_has_a_longer_rollback_timeout() {
     let reason = "0/3 nodes are available: 3 Insufficient memory.";
     for (seconds, is_abandoned) in [(180, false), (599, false), (601, true)] {
         let (spec, mut observed) = with_new_template(reason, seconds);
         observed.members[0].pod.as_mut().unwrap().node = None;
         let decision = decide(&spec, &observed, now());
-        assert_eq!(marked_bad(&decision).is_some(), is_abandoned, "{decision:?}");
+        assert_eq!(bad_template_of(&decision).is_some(), is_abandoned, "{decision:?}");
         assert!(is_abandoned || is_wait(&decision), "{decision:?}");
         let message = decision.status.members[0].message.as_deref();
         assert_eq!(message, Some(reason));
@@ -969,12 +979,12 @@ fn member_is_not_replaced_when_its_pod_cannot_start() {
     // The new spec may be what exceeds the quota.
     observed.template_text = "new".into();
     let decision = decide(&spec, &observed, now());
-    assert_eq!(marked_bad(&decision), None, "other members are serving with this template");
+    assert_eq!(bad_template_of(&decision), None, "other members are serving with this template");
     for member in &mut observed.members[..2] {
         member.template_hash = "old".into();
         member.pod.as_mut().unwrap().template_hash = "old".into();
     }
-    assert!(marked_bad(&decide(&spec, &observed, now())).is_some());
+    assert!(bad_template_of(&decide(&spec, &observed, now())).is_some());
 }
 
 #[test]
@@ -984,8 +994,8 @@ fn briefly_unavailable_member_is_not_replaced() {
     unhealthy_for(&mut observed, "m3", 60);
     let decision = decide(&spec, &observed, now());
     assert!(is_wait(&decision), "{:?}", decision.action);
-    assert_eq!(state_of(&decision, "Degraded"), ("True".into(), "MemberDown".into()));
-    assert_eq!(state_of(&decision, "Available").0, "True");
+    assert_eq!(condition_of(&decision, "Degraded"), ("True".into(), "MemberDown".into()));
+    assert_eq!(condition_of(&decision, "Available").0, "True");
 }
 
 /// Node maintenance takes a day, and the user has either disabled replacement or paused the cluster.
@@ -994,8 +1004,8 @@ fn member_is_not_replaced_while_replacement_is_disabled_or_paused() {
     let (mut spec, mut observed) = healthy(3);
     fail(&mut observed, 3);
     unhealthy_for(&mut observed, "m3", 86_400);
-    let begins = Action::UpdateIdentity(IdentityChange::ReplacementStarted("m3".into()));
-    assert_eq!(decide(&spec, &observed, now()).action, begins);
+    let start_replacement = Action::UpdateIdentity(IdentityChange::ReplacementStarted("m3".into()));
+    assert_eq!(decide(&spec, &observed, now()).action, start_replacement);
     spec.recovery.member_replacement.enabled = false;
     let decision = decide(&spec, &observed, now());
     assert!(is_wait(&decision), "{:?}", decision.action);
@@ -1026,18 +1036,18 @@ fn respond_slowly(observed: &mut Observation, id: usize) {
 #[test]
 fn persistently_slow_member_is_replaced_by_adding_first() {
     let (spec, mut observed) = slow_for(1801);
-    let begins = Action::UpdateIdentity(IdentityChange::ReplacementStarted("m3".into()));
+    let start_replacement = Action::UpdateIdentity(IdentityChange::ReplacementStarted("m3".into()));
     let decision = decide(&spec, &observed, now());
-    assert_eq!(decision.action, begins);
-    assert_eq!(state_of(&decision, "Degraded"), ("True".into(), "MemberSlow".into()));
+    assert_eq!(decision.action, start_replacement);
+    assert_eq!(condition_of(&decision, "Degraded"), ("True".into(), "MemberSlow".into()));
     assert_eq!(decision.status.ready, "3/3", "a slow member is still ready");
     let identity = observed.identity.as_mut().unwrap();
     identity.replacements = vec![("m3".into(), now())];
-    let replaces = Action::UpdateIdentity(IdentityChange::Replacing(Some("m3".into())));
-    assert_eq!(decide(&spec, &observed, now()).action, replaces);
+    let mark_replacing = Action::UpdateIdentity(IdentityChange::Replacing(Some("m3".into())));
+    assert_eq!(decide(&spec, &observed, now()).action, mark_replacing);
     observed.identity.as_mut().unwrap().replacing = Some("m3".into());
-    let adds = IdentityChange::Pending(Some("c-fresh".into()));
-    assert_eq!(decide(&spec, &observed, now()).action, Action::UpdateIdentity(adds));
+    let add_member = IdentityChange::Pending(Some("c-fresh".into()));
+    assert_eq!(decide(&spec, &observed, now()).action, Action::UpdateIdentity(add_member));
 
     let (spec, mut observed) = healthy(3);
     set_state_for(&mut observed, "m2", MemberState::Slow, 1801);
@@ -1047,8 +1057,8 @@ fn persistently_slow_member_is_replaced_by_adding_first() {
         };
         (response.raft_index, response.raft_applied_index) = (index, index);
     }
-    let begins = Action::UpdateIdentity(IdentityChange::ReplacementStarted("m2".into()));
-    assert_eq!(decide(&spec, &observed, now()).action, begins, "the member is lagging");
+    let start_replacement = Action::UpdateIdentity(IdentityChange::ReplacementStarted("m2".into()));
+    assert_eq!(decide(&spec, &observed, now()).action, start_replacement, "the member is lagging");
 }
 
 /// A volume cannot change its storage class, and a deleted claim disappears with its Pod.
@@ -1102,55 +1112,55 @@ fn pending_member_is_removed_when_its_storage_class_is_reverted() {
 
     // The member was removed while its StatefulSet was missing.
     observed.orphan_claims = vec!["m4".into()];
-    let forget = Action::UpdateIdentity(IdentityChange::Pending(None));
-    assert_eq!(decide(&spec, &observed, now()).action, forget);
+    let clear_pending = Action::UpdateIdentity(IdentityChange::Pending(None));
+    assert_eq!(decide(&spec, &observed, now()).action, clear_pending);
 }
 
 #[test]
 fn lost_passwords_are_reset_even_if_member_list_succeeds() {
     let (spec, mut observed) = healthy(3);
-    observed.login = Login::Refused;
+    observed.login = Login::Rejected;
     assert!(matches!(decide(&spec, &observed, now()).action, Action::ResetRootPassword { .. }));
 }
 
 #[test]
 fn slow_member_is_kept_unless_it_is_clearly_at_fault() {
-    let waits = |spec: &ClusterSpec, observed: &Observation, why: &str| {
+    let assert_waits = |spec: &ClusterSpec, observed: &Observation, why: &str| {
         let decision = decide(spec, observed, now());
         assert!(is_wait(&decision), "{why}: {:?}", decision.action);
         decision
     };
     let (spec, observed) = slow_for(1799);
-    waits(&spec, &observed, "not slow for long enough");
+    assert_waits(&spec, &observed, "not slow for long enough");
     let (spec, observed) = slow_for(200);
-    let decision = waits(&spec, &observed, "only briefly slow");
-    assert_eq!(state_of(&decision, "Degraded").0, "False");
+    let decision = assert_waits(&spec, &observed, "only briefly slow");
+    assert_eq!(condition_of(&decision, "Degraded").0, "False");
 
     let (spec, mut observed) = slow_for(2000);
     respond_slowly(&mut observed, 1);
-    waits(&spec, &observed, "another member is slow too");
+    assert_waits(&spec, &observed, "another member is slow too");
 
     let (spec, mut observed) = slow_for(2000);
     fail(&mut observed, 1);
-    waits(&spec, &observed, "another member is down");
+    assert_waits(&spec, &observed, "another member is down");
 
     let (spec, mut observed) = slow_for(2000);
     observed.identity.as_mut().unwrap().replacements = vec![("m0".into(), ago(600))];
-    waits(&spec, &observed, "the hourly limit is reached");
+    assert_waits(&spec, &observed, "the hourly limit is reached");
 
     let (mut spec, observed) = slow_for(2000);
     spec.recovery.member_replacement.slow_after = "0s".into();
-    waits(&spec, &observed, "slowAfter is disabled");
+    assert_waits(&spec, &observed, "slowAfter is disabled");
 
     let (spec, mut observed) = healthy(3);
     set_state_for(&mut observed, "m3", MemberState::Slow, 2000);
-    let decision = waits(&spec, &observed, "it has caught up");
-    assert_eq!(state_of(&decision, "Degraded").0, "False");
+    let decision = assert_waits(&spec, &observed, "it has caught up");
+    assert_eq!(condition_of(&decision, "Degraded").0, "False");
 
     let (spec, mut observed) = healthy(1);
     respond_slowly(&mut observed, 1);
     set_state_for(&mut observed, "m1", MemberState::Slow, 2000);
-    waits(&spec, &observed, "there is no other member to compare with");
+    assert_waits(&spec, &observed, "there is no other member to compare with");
 }
 
 #[test]
@@ -1231,16 +1241,17 @@ fn stale_peer_url_is_updated_only_while_all_members_are_healthy() {
 
 #[test]
 fn external_changes_to_a_member_are_reverted() {
-    // Its ConfigMap is missing, with or without a quorum.
+    // The member's ConfigMap is missing, with or without a quorum.
     let (spec, mut observed) = healthy(3);
-    observed.members[1].lacks_config = true;
-    let written = Action::SetStart { name: "m2".into(), start: Start::Run, member_id: Some(2) };
-    assert_eq!(decide(&spec, &observed, now()).action, written);
+    observed.members[1].has_config_drift = true;
+    let rewrite =
+        Action::SetStartMode { name: "m2".into(), start: StartMode::Run, member_id: Some(2) };
+    assert_eq!(decide(&spec, &observed, now()).action, rewrite);
     fail(&mut observed, 2);
     fail(&mut observed, 3);
     observed.list = None;
-    assert_eq!(decide(&spec, &observed, now()).action, written);
-    // Its StatefulSet has been scaled.
+    assert_eq!(decide(&spec, &observed, now()).action, rewrite);
+    // The member's StatefulSet has been scaled.
     for (is_fenced, found, desired) in [(false, 0, 1), (false, 2, 1), (true, 1, 0)] {
         let (spec, mut observed) = healthy(3);
         observed.members[1].is_fenced = is_fenced;
@@ -1256,7 +1267,7 @@ fn config_of_a_removed_member_is_not_recreated() {
     let (mut spec, mut observed) = healthy(3);
     spec.replicas = 2;
     observed.list.as_mut().unwrap().remove(1);
-    observed.members[1].lacks_config = true;
+    observed.members[1].has_config_drift = true;
     let decision = decide(&spec, &observed, now());
     let Action::DeleteMember { name, .. } = decision.action else {
         panic!("{:?}", decision.action);
@@ -1265,20 +1276,20 @@ fn config_of_a_removed_member_is_not_recreated() {
     // Without a member list, assume that the member still needs to start.
     observed.list = None;
     let decision = decide(&spec, &observed, now());
-    let Action::SetStart { name, .. } = decision.action else {
+    let Action::SetStartMode { name, .. } = decision.action else {
         panic!("{:?}", decision.action);
     };
     assert_eq!(name, "m2");
 }
 
 #[test]
-fn a_volume_grows_before_members_restart() {
+fn volume_expansion_precedes_restarts() {
     let (spec, mut observed) = healthy(3);
     observed.desired_storage_bytes = 20 << 30;
     observed.desired_template_hash = "other".into();
     assert_eq!(
         decide(&spec, &observed, now()).action,
-        Action::GrowClaim { name: "m1".into(), bytes: 20 << 30 }
+        Action::ExpandVolume { name: "m1".into(), bytes: 20 << 30 }
     );
 }
 
@@ -1366,12 +1377,12 @@ fn tasks_run_step_by_step() {
     compact.status.phase = JobPhase::Running;
     observed.tasks = vec![compact];
     assert_eq!(step(&observed), TaskStep::Compact(5));
-    let mut lead = task(TaskSpec {
+    let mut transfer = task(TaskSpec {
         move_leader: Some(MoveLeaderTask { to: "m3".into() }),
         ..TaskSpec::default()
     });
-    lead.status.phase = JobPhase::Running;
-    observed.tasks = vec![lead];
+    transfer.status.phase = JobPhase::Running;
+    observed.tasks = vec![transfer];
     assert_eq!(step(&observed), TaskStep::MoveLeader { from: 1, to: 3 });
     // Tasks wait while a member is down.
     fail(&mut observed, 2);
@@ -1381,43 +1392,46 @@ fn tasks_run_step_by_step() {
 #[test]
 fn cutover_is_idempotent_and_prevents_reverting_the_service() {
     let (mut spec, mut observed) = healthy(3);
-    let of = |desired: TaskSpec| {
+    let running_task = |desired: TaskSpec| {
         let mut task = task(desired);
         task.status.phase = JobPhase::Running;
         vec![task]
     };
-    let cutover = of(TaskSpec { cutover: Some(CutoverTask::default()), ..TaskSpec::default() });
-    let revert = of(TaskSpec {
+    let cutover =
+        running_task(TaskSpec { cutover: Some(CutoverTask::default()), ..TaskSpec::default() });
+    let revert = running_task(TaskSpec {
         revert_service: Some(ServiceTask { service: "etcd".into() }),
         ..TaskSpec::default()
     });
-    let ended =
+    let final_phase =
         |spec: &ClusterSpec, observed: &Observation| match decide(spec, observed, now()).action {
             Action::Task { step: TaskStep::Finish { phase, .. }, .. } => Some(phase),
             Action::Task { .. } => None,
             other => panic!("{other:?}"),
         };
     observed.tasks = cutover.clone();
-    assert_eq!(ended(&spec, &observed), Some(JobPhase::Failed), "not a mirror");
+    assert_eq!(final_phase(&spec, &observed), Some(JobPhase::Failed), "not a mirror");
     spec.bootstrap =
         BootstrapSpec { empty: None, restore: None, mirror: Some(MirrorBootstrap::default()) };
     assert!(is_wait(&decide(&spec, &observed, now())), "the mirror status is unknown");
     observed.mirror = Some(MirrorStatus::default());
-    assert_eq!(ended(&spec, &observed), None);
-    observed.tasks =
-        of(TaskSpec { redirect_service: Some(ServiceTask::default()), ..TaskSpec::default() });
-    assert_eq!(ended(&spec, &observed), Some(JobPhase::Failed), "the source is unreachable");
+    assert_eq!(final_phase(&spec, &observed), None);
+    observed.tasks = running_task(TaskSpec {
+        redirect_service: Some(ServiceTask::default()),
+        ..TaskSpec::default()
+    });
+    assert_eq!(final_phase(&spec, &observed), Some(JobPhase::Failed), "the source is unreachable");
     observed.mirror = Some(MirrorStatus { lag_revisions: Some(3), ..MirrorStatus::default() });
-    assert_eq!(ended(&spec, &observed), None);
+    assert_eq!(final_phase(&spec, &observed), None);
     observed.tasks = revert.clone();
-    assert_eq!(ended(&spec, &observed), None);
+    assert_eq!(final_phase(&spec, &observed), None);
     // An operator may have completed the cutover just before it crashed.
     observed.mirror =
         Some(MirrorStatus { phase: MirrorPhase::Authoritative, ..MirrorStatus::default() });
     observed.tasks = cutover;
-    assert_eq!(ended(&spec, &observed), Some(JobPhase::Succeeded));
+    assert_eq!(final_phase(&spec, &observed), Some(JobPhase::Succeeded));
     observed.tasks = revert;
-    assert_eq!(ended(&spec, &observed), Some(JobPhase::Failed));
+    assert_eq!(final_phase(&spec, &observed), Some(JobPhase::Failed));
 }
 
 /// Automatic replacement may be disabled or rate-limited.
@@ -1489,7 +1503,8 @@ fn defrag_runs_on_one_member_at_a_time_and_is_rate_limited() {
 
 #[test]
 fn member_that_has_started_never_rejoins() {
-    let run_only = Action::SetStart { name: "m3".into(), start: Start::Run, member_id: Some(3) };
+    let run_only =
+        Action::SetStartMode { name: "m3".into(), start: StartMode::Run, member_id: Some(3) };
     let joining = || {
         let (spec, mut observed) = healthy(3);
         observed.members[2].phase = MemberPhase::Joining;
@@ -1497,21 +1512,20 @@ fn member_that_has_started_never_rejoins() {
         observed.list.as_mut().unwrap()[2].is_learner = true;
         (spec, observed)
     };
-    // It responds.
     let (spec, mut observed) = joining();
     assert_eq!(decide(&spec, &observed, now()).action, run_only);
-    // It responds, but there is no quorum to list members. It could lose its volume before the quorum returns.
+    // The member responds, but there is no quorum to list members. It could lose its volume before the quorum returns.
     observed.list = None;
     assert_eq!(decide(&spec, &observed, now()).action, run_only);
-    // It responds, and its name is not in the list yet.
+    // The member responds, and its name is not in the list yet.
     let (spec, mut observed) = joining();
     observed.list.as_mut().unwrap()[2].name = String::new();
     assert_eq!(decide(&spec, &observed, now()).action, run_only);
-    // It does not respond and may never again, but the member list has its name.
+    // The member is unresponsive, but the member list has its name.
     let (spec, mut observed) = joining();
     fail(&mut observed, 3);
     assert_eq!(decide(&spec, &observed, now()).action, run_only);
-    // It has never started.
+    // The member has never started.
     observed.list.as_mut().unwrap()[2].name = String::new();
     assert_ne!(decide(&spec, &observed, now()).action, run_only);
 }
@@ -1550,8 +1564,8 @@ fn new_member_on_a_lost_node_is_removed() {
         let (spec, mut observed) = with_new_member(has_started, Some(ago(301)));
         let decision = decide(&spec, &observed, now());
         assert_eq!(decision.action, removal);
-        assert_eq!(state_of(&decision, "Degraded"), ("True".into(), "NodeLost".into()));
-        assert_eq!(state_of(&decision, "Available").0, "True");
+        assert_eq!(condition_of(&decision, "Degraded"), ("True".into(), "NodeLost".into()));
+        assert_eq!(condition_of(&decision, "Available").0, "True");
         let status = decision.status.members.last().unwrap();
         assert_eq!(status.state, MemberState::Starting);
         let message = status.message.as_deref().unwrap_or_default();
@@ -1573,14 +1587,14 @@ fn new_member_is_removed_when_the_scale_out_is_reverted() {
     }
 }
 
-/// A ResourceQuota rejects its StatefulSet.
+/// A ResourceQuota rejects the new member's StatefulSet.
 #[test]
 fn uncreatable_member_is_removed_when_it_blocks_other_changes() {
     let (mut spec, mut observed) = with_new_member(false, None);
     observed.members.pop();
-    let creates = decide(&spec, &observed, now()).action;
-    assert!(matches!(creates, Action::CreateMember { .. }), "{creates:?}");
-    observed.backed_off = vec![creates];
+    let creation = decide(&spec, &observed, now()).action;
+    assert!(matches!(creation, Action::CreateMember { .. }), "{creation:?}");
+    observed.backed_off = vec![creation];
     assert!(is_wait(&decide(&spec, &observed, now())));
     let name = "m4".into();
     let removal = Action::RemoveMember { id: 4, name };
@@ -1593,14 +1607,14 @@ fn uncreatable_member_is_removed_when_it_blocks_other_changes() {
 
 #[test]
 fn new_member_is_kept_while_its_node_may_recover() {
-    // Its Pod is within its grace period, has been unattended for only a minute, or was picked up by its node.
+    // The kubelet's deadline is still ahead, passed only a minute ago, or does not apply.
     let ahead = now().checked_add(Duration::from_secs(30)).unwrap();
     for node_unresponsive_since in [Some(ahead), Some(ago(60)), None] {
         for has_started in [false, true] {
             let (spec, observed) = with_new_member(has_started, node_unresponsive_since);
             let decision = decide(&spec, &observed, now());
             assert!(is_wait(&decision), "{:?}", decision.action);
-            assert_eq!(state_of(&decision, "Degraded").0, "False");
+            assert_eq!(condition_of(&decision, "Degraded").0, "False");
         }
     }
     // A member that responds is running, even if its kubelet is down.
@@ -1624,7 +1638,7 @@ fn seed_bootstrap_is_disabled_before_the_cluster_id_is_recorded() {
     observed.members[0].recorded_id = None;
     assert_eq!(
         decide(&spec, &observed, now()).action,
-        Action::SetStart { name: "m1".into(), start: Start::Run, member_id: Some(1) }
+        Action::SetStartMode { name: "m1".into(), start: StartMode::Run, member_id: Some(1) }
     );
     observed.members[0].phase = MemberPhase::Running;
     observed.members[0].recorded_id = Some(1);
@@ -1651,34 +1665,34 @@ fn with_learner_at(entries: u64) -> (ClusterSpec, Observation) {
 #[test]
 fn pending_learner_blocks_rollouts_but_not_certificates_or_volumes() {
     let never_started = with_new_member(false, None);
-    let silent = with_new_member(true, None);
+    let unresponsive = with_new_member(true, None);
     let catching_up = with_learner_at(899);
-    for (spec, observed) in [never_started, silent, catching_up] {
-        let waits = decide(&spec, &observed, now());
-        assert!(is_wait(&waits), "{:?}", waits.action);
-        assert_eq!(state_of(&waits, "Progressing"), ("True".into(), "ScalingOut".into()));
+    for (spec, observed) in [never_started, unresponsive, catching_up] {
+        let waiting = decide(&spec, &observed, now());
+        assert!(is_wait(&waiting), "{:?}", waiting.action);
+        assert_eq!(condition_of(&waiting, "Progressing"), ("True".into(), "ScalingOut".into()));
 
         let mut renewal = observed.clone();
         renewal.stale_objects = vec!["Secret/c-server-tls".into()];
-        assert_eq!(decide(&spec, &renewal, now()).action, Action::ApplyStaticObjects);
+        assert_eq!(decide(&spec, &renewal, now()).action, Action::ApplySharedObjects);
 
         let mut growth = observed.clone();
         growth.desired_storage_bytes = 20 << 30;
         for name in ["m1", "m2", "m3", "m4"] {
-            let grows = Action::GrowClaim { name: name.into(), bytes: 20 << 30 };
-            assert_eq!(decide(&spec, &growth, now()).action, grows);
+            let expansion = Action::ExpandVolume { name: name.into(), bytes: 20 << 30 };
+            assert_eq!(decide(&spec, &growth, now()).action, expansion);
             let mut members = growth.members.iter_mut();
             let member = members.find(|member| member.name == name).unwrap();
             member.claim.as_mut().unwrap().requested_bytes = 20 << 30;
         }
-        assert_eq!(decide(&spec, &growth, now()).action, waits.action);
+        assert_eq!(decide(&spec, &growth, now()).action, waiting.action);
 
         // The new template may be why the new member is not starting, so no other member gets it.
         let mut rollout = observed.clone();
         rollout.desired_template_hash = "other".into();
         rollout.members[3].template_hash = "other".into();
         rollout.members[3].pod.as_mut().unwrap().template_hash = "other".into();
-        assert_eq!(decide(&spec, &rollout, now()).action, waits.action);
+        assert_eq!(decide(&spec, &rollout, now()).action, waiting.action);
     }
 }
 
@@ -1700,7 +1714,7 @@ fn rate_limited_replacement_does_not_block_volume_expansion() {
     assert!(is_wait(&decide(&spec, &observed, now())));
     observed.desired_storage_bytes = 20 << 30;
     let action = decide(&spec, &observed, now()).action;
-    assert!(matches!(action, Action::GrowClaim { .. }), "{action:?}");
+    assert!(matches!(action, Action::ExpandVolume { .. }), "{action:?}");
 }
 
 /// The generation restarts at 1 when an object is deleted and recreated.
@@ -1868,7 +1882,7 @@ fn with_learner(members: u64) -> (ClusterSpec, Observation) {
 }
 
 #[test]
-fn a_full_learner_is_not_defragmented_and_does_not_stop_writes() {
+fn full_learner_does_not_block_writes() {
     let (spec, mut observed) = with_learner(3);
     let alarm = Alarm { member_id: 3, kind: AlarmKind::Nospace };
     observed.alarms = vec![alarm];
@@ -1894,7 +1908,7 @@ fn unresponsive_learner_does_not_block_auto_grow() {
     if let Probe::Responded(response) = &mut observed.members[0].probe {
         (response.db_size_bytes, response.db_in_use_bytes) = (9 << 30, 9 << 30);
     }
-    assert!(matches!(decide(&spec, &observed, now()).action, Action::GrowClaim { .. }));
+    assert!(matches!(decide(&spec, &observed, now()).action, Action::ExpandVolume { .. }));
 }
 
 #[test]

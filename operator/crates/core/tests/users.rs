@@ -50,10 +50,10 @@ fn users_are_synced_only_when_the_operator_manages_the_cluster() {
     for (number, change) in changes.iter().enumerate() {
         let mut observed = observed.clone();
         change(&mut observed);
-        assert!(!may_change_users(&spec(), &observed), "{number}");
+        assert!(!may_change_users(&spec(), &observed), "case {number}");
     }
-    let following = Observation { members: vec![member(true)], ..observed };
-    assert!(!may_change_users(&spec(), &following));
+    let mirroring = Observation { members: vec![member(true)], ..observed };
+    assert!(!may_change_users(&spec(), &mirroring));
 }
 
 #[test]
@@ -63,12 +63,12 @@ fn user_reports_why_it_is_pending() {
         UserSpec { cluster_ref: LocalReference { name: "c".into() }, ..UserSpec::default() },
     );
     user.metadata.generation = Some(1);
-    let why = |user: &MetaStoreUser, cluster: Option<&MetaStoreCluster>| {
+    let reason = |user: &MetaStoreUser, cluster: Option<&MetaStoreCluster>| {
         user_wait_reason(user, cluster).map(|(_, message)| message)
     };
-    assert!(why(&user, None).unwrap().contains("no MetaStoreCluster c"));
+    assert!(reason(&user, None).unwrap().contains("no MetaStoreCluster c"));
     let mut cluster = MetaStoreCluster::new("c", ClusterSpec::default());
-    let message = why(&user, Some(&cluster)).unwrap();
+    let message = reason(&user, Some(&cluster)).unwrap();
     assert!(message.contains("auth.enabled"), "{message}");
     cluster.spec = spec();
     let available = |status: &str| ClusterStatus {
@@ -85,11 +85,11 @@ fn user_reports_why_it_is_pending() {
         ..ClusterStatus::default()
     };
     cluster.status = Some(available("False"));
-    let message = why(&user, Some(&cluster)).unwrap();
+    let message = reason(&user, Some(&cluster)).unwrap();
     assert!(message.contains("no quorum"), "{message}");
     user.status = Some(UserStatus { observed_generation: Some(1), ..UserStatus::default() });
-    assert_eq!(why(&user, Some(&cluster)), None, "the user is already synced");
+    assert_eq!(reason(&user, Some(&cluster)), None, "the user is already synced");
     user.status = None;
     cluster.status = Some(available("True"));
-    assert_eq!(why(&user, Some(&cluster)), None);
+    assert_eq!(reason(&user, Some(&cluster)), None);
 }

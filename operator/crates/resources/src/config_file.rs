@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::context::Cluster;
 
-/// Name of the file in its ConfigMap.
+/// Key of the config file in the member's ConfigMap.
 pub const CONFIG_FILE: &str = "metastore.yaml";
 /// Mount path of the ConfigMap.
 pub const CONFIG_DIR: &str = "/etc/metastore/config";
@@ -19,16 +19,16 @@ pub const DATA_DIR: &str = "/var/lib/metastore/data";
 pub const SERVER_TLS_DIR: &str = "/etc/metastore/tls/server";
 /// Mount path of the peer certificate.
 pub const PEER_TLS_DIR: &str = "/etc/metastore/tls/peer";
-/// Mount path of the client certificate for the mirrored cluster.
+/// Mount path of the client certificate for the source cluster of a live migration.
 pub const MIRROR_TLS_DIR: &str = "/etc/metastore/tls/mirror";
-/// Mount path of the mirrored cluster's root password.
+/// Mount path of the root password for the source cluster of a live migration.
 pub const MIRROR_ROOT_DIR: &str = "/etc/metastore/mirror-root";
 /// Mount path of the root password, for a member that resets it at startup.
 pub const ROOT_PASSWORD_DIR: &str = "/etc/metastore/root-password";
 /// Mount path of the operator's client certificate in Jobs.
 pub const CLIENT_TLS_DIR: &str = "/etc/metastore/tls/client";
 
-/// Config key of the quota. It depends on the volume sizes, so it is left out of recorded templates.
+/// Config key of the quota. The quota depends on volume sizes, so `member_template` omits it.
 pub(crate) const QUOTA: &str = "quota-backend-bytes";
 
 /// How a member starts, and what it may do if its volume is empty.
@@ -54,7 +54,7 @@ pub enum MemberStart {
     ResetRootPassword,
 }
 
-/// Returns a member's config without the bootstrap settings. Changing it restarts the member.
+/// Returns a member's config without the bootstrap settings. A change to this config restarts the member.
 pub(crate) fn member_config(cluster: &Cluster<'_>, member: &str) -> BTreeMap<String, Value> {
     let recorded = cluster.recorded_template("config", member);
     let mut config = recorded.unwrap_or_else(|| config_from_spec(cluster, member));
@@ -74,7 +74,7 @@ fn config_from_spec(cluster: &Cluster<'_>, member: &str) -> BTreeMap<String, Val
     let peer_schemes = spec.tls.peer.mode.schemes().iter();
     let mut peer_listen: Vec<_> =
         peer_schemes.map(|scheme| listen(scheme, names::PEER_PORT)).collect();
-    // Sort, so that this setting stays the same when peers begin to prefer TLS.
+    // Sort, so that switching the peer TLS mode from Allowed to Preferred restarts no member.
     peer_listen.sort();
     let milliseconds = |duration: &metastore_operator_api::DurationText, default_ms: u64| {
         let duration = duration.or(std::time::Duration::from_millis(default_ms));
@@ -147,7 +147,7 @@ fn config_from_spec(cluster: &Cluster<'_>, member: &str) -> BTreeMap<String, Val
         let value = serde_json::from_str(text).unwrap_or_else(|_| Value::from(text.as_str()));
         file.entry(key.clone()).or_insert(value);
     }
-    // The server also reads its cgroup, but sandboxed runtimes hide the limit there.
+    // The server can read the limit from its cgroup, but not under a sandboxed container runtime.
     if let Some(bytes) = cluster.server_memory_limit() {
         file.entry("memory-budget-bytes".to_owned()).or_insert(bytes.into());
     }
@@ -193,7 +193,7 @@ pub fn config_file(cluster: &Cluster<'_>, member: &str, start: &MemberStart) -> 
     }
     let mut text = String::from("# Written by metastore-operator.\n");
     for (key, value) in file {
-        // JSON is YAML.
+        // Values are formatted as JSON, which is valid YAML.
         text.push_str(&format!("{key}: {value}\n"));
     }
     text

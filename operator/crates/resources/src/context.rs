@@ -8,7 +8,7 @@ use metastore_operator_api::{ClusterSpec, JobPods, names, quantity_units};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::parts::{StringMap, controller, string_map};
+use crate::parts::{StringMap, controller_reference, string_map};
 
 /// Placeholder for the member's name in a recorded template.
 pub(crate) const MEMBER: &str = "<member>";
@@ -26,7 +26,7 @@ pub struct Cluster<'a> {
     pub spec: &'a ClusterSpec,
     /// Size of the smallest member volume. `None` if there are no volumes yet.
     pub smallest_volume_bytes: Option<u64>,
-    /// A recorded [`member_template`](crate::member_template) to use instead of rendering one from the spec.
+    /// The last known good [`member_template`](crate::member_template). If set, it overrides the spec (a rollback).
     pub good_template: Option<&'a str>,
     /// Settings of the operator.
     pub platform: &'a Platform,
@@ -43,7 +43,7 @@ pub struct Platform {
     pub operator_image: String,
     /// The operator's namespace. Empty if it runs outside Kubernetes.
     pub operator_namespace: String,
-    /// Whether the platform assigns user IDs per namespace, as OpenShift does. Otherwise we set a fixed one.
+    /// Whether the platform assigns user IDs per namespace, as OpenShift does. If not, Pods get a fixed ID.
     pub assigns_user_ids: bool,
     /// Labels by which Prometheus selects PodMonitors.
     pub pod_monitor_labels: StringMap,
@@ -116,7 +116,7 @@ impl Cluster<'_> {
         schemes.map(|scheme| client_url(scheme, &host)).collect()
     }
 
-    /// The storage quota: the value in the spec, or a fifth of the smallest volume. During a write burst, the files
+    /// The storage quota: the value in the spec, or a fifth of the smallest volume. During a write burst, disk usage
     /// can grow to five times the quota.
     ///
     /// This uses a volume's actual size, since its storage class may not allow expansion. With too high a quota, all
@@ -144,7 +144,7 @@ impl Cluster<'_> {
         from_overlay().or_else(|| memory_limit(self.spec.resources.as_ref()?))
     }
 
-    /// Returns part of the recorded template, if one is in use, with this member's name filled in.
+    /// Returns the `pod` or `config` part of `good_template`, if set, with this member's name filled in.
     pub(crate) fn recorded_template<T: DeserializeOwned>(
         &self,
         part: &str,
@@ -240,7 +240,7 @@ impl Cluster<'_> {
 
     /// The owner reference that makes Kubernetes garbage-collect a child with the cluster.
     pub fn owner(&self) -> OwnerReference {
-        controller("MetaStoreCluster", self.name, self.uid)
+        controller_reference("MetaStoreCluster", self.name, self.uid)
     }
 
     /// Metadata for an object that the cluster owns.
@@ -254,7 +254,7 @@ impl Cluster<'_> {
         }
     }
 
-    /// Metadata for objects that outlive the cluster object: PVCs, passwords, CAs and the identity.
+    /// Metadata for objects that outlive the cluster object: PVCs, passwords, CAs and the identity ConfigMap.
     ///
     /// GitOps tools prune ownerless objects that carry the `app.kubernetes.io/instance` label, so we omit that label
     /// and also tell Argo CD not to prune.

@@ -17,18 +17,18 @@ use crate::config_file::CLIENT_TLS_DIR;
 use crate::context::{Cluster, memory_limit};
 use crate::jobs::{JobBuilder, JobOwner};
 use crate::parts::{
-    StringMap, annotate, container_port, http_get, label, matching, strings, to_json,
+    StringMap, annotate, container_port, http_get, label, label_selector, strings, to_json,
 };
-use crate::pod::{Access, SCRATCH_DIR};
+use crate::pod::{PodAccess, SCRATCH_DIR};
 use crate::shared::{ingress_policy, metrics_rule};
 
 /// How long a Pod tolerates a lost node. With the default of five minutes, kube-apiserver would compact changes before
 /// they are archived.
-const LOST_NODE_SECONDS: i64 = 30;
+const LOST_NODE_TOLERATION_SECONDS: i64 = 30;
 /// Deadline of an undo Job, so that it cannot start long after it was requested.
 const UNDO_DEADLINE_SECONDS: i64 = 3600;
 /// Below this memory limit, the archiver's cache gets an eighth of the limit instead of its default size.
-const SMALL_POD_BYTES: u64 = 1 << 30;
+const LOW_MEMORY_BYTES: u64 = 1 << 30;
 /// Annotation with a hash of the archiver's Secrets, which it only reads at startup. A change restarts its Pods.
 const SECRETS_ANNOTATION: &str = "metastore.io/secrets-hash";
 
@@ -85,25 +85,25 @@ impl JobBuilder<'_> {
     }
 }
 
-/// Gives `metastore-history` access to the cluster and its archive, if any. `flag` takes the archive's location.
-fn access(cluster: &Cluster<'_>, flag: &str, uses_tls: bool) -> Access {
+/// Gives `metastore-history` access to the cluster and its archive, if any. `flag` is `--from` or `--to`.
+fn access(cluster: &Cluster<'_>, flag: &str, uses_tls: bool) -> PodAccess {
     let store = cluster.spec.history.as_ref().map(|history| &history.store);
-    let mut access = Access::new(&cluster.job_pods(), store);
+    let mut access = PodAccess::new(&cluster.job_pods(), store);
     if let Some(store) = store {
         access.add_history(flag, store, &format!("{}/{}", cluster.namespace, cluster.name));
     }
     // Connect through the Service, because member names change.
     let endpoint = cluster.service_url(uses_tls);
     access.add_cluster(cluster, &endpoint);
-    access.set("ETCDCTL_ENDPOINTS", &endpoint);
+    access.set_env("ETCDCTL_ENDPOINTS", &endpoint);
     if uses_tls {
         for (name, file) in [("CACERT", "ca.crt"), ("CERT", "tls.crt"), ("KEY", "tls.key")] {
-            access.set(&format!("ETCDCTL_{name}"), &format!("{CLIENT_TLS_DIR}/{file}"));
+            access.set_env(&format!("ETCDCTL_{name}"), &format!("{CLIENT_TLS_DIR}/{file}"));
         }
     }
     if cluster.spec.auth.enabled {
-        access.set("ETCDCTL_USER", names::OPERATOR_USER);
-        access.variables.push(cluster.operator_password_variable("ETCDCTL_PASSWORD"));
+        access.set_env("ETCDCTL_USER", names::OPERATOR_USER);
+        access.env_vars.push(cluster.operator_password_variable("ETCDCTL_PASSWORD"));
     }
     access
 }
@@ -135,7 +135,7 @@ fn deployment(
     ];
     let (pods, labels) = (cluster.job_pods(), labels(cluster));
     let small_limit =
-        pods.resources.as_ref().and_then(memory_limit).filter(|bytes| *bytes < SMALL_POD_BYTES);
+        pods.resources.as_ref().and_then(memory_limit).filter(|bytes| *bytes < LOW_MEMORY_BYTES);
     let cache_bytes = history.cache_size.as_ref().and_then(|size| size.units());
     if let Some(bytes) = cache_bytes.or(small_limit.map(|bytes| bytes / 8)) {
         arguments.push(format!("--cache-bytes={bytes}"));
@@ -156,15 +156,15 @@ fn deployment(
         termination_message_policy: Some("FallbackToLogsOnError".into()),
         ..Default::default()
     };
-    let selector = matching(cluster.archiver_selector());
+    let selector = label_selector(cluster.archiver_selector());
     let tolerate = |key: &str| Toleration {
         key: Some(key.to_owned()),
         operator: Some("Exists".into()),
         effect: Some("NoExecute".into()),
-        toleration_seconds: Some(LOST_NODE_SECONDS),
+        toleration_seconds: Some(LOST_NODE_TOLERATION_SECONDS),
         value: None,
     };
-    let lost_node = ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"];
+    let lost_node_taints = ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"];
     let other_node = PodAffinityTerm {
         label_selector: Some(selector.clone()),
         topology_key: "kubernetes.io/hostname".into(),
@@ -175,14 +175,14 @@ fn deployment(
         ..Default::default()
     });
     let pod = PodSpec {
-        tolerations: Some(lost_node.map(tolerate).into()),
+        tolerations: Some(lost_node_taints.map(tolerate).into()),
         affinity: Some(Affinity { pod_anti_affinity, ..Default::default() }),
         ..Default::default()
     };
     let mut template = access.into_template(&pods, cluster.platform, labels, container, pod);
     annotate(template.metadata.get_or_insert_default(), SECRETS_ANNOTATION, secrets_hash);
-    // A quota may leave no room to surge, and `Recreate` would wait for a Pod on a lost node. An unschedulable standby
-    // must not block the update of the other Pod.
+    // A ResourceQuota may forbid a surge Pod, and `Recreate` would wait for a Pod on a lost node. `maxUnavailable` is
+    // 100% so that an unschedulable standby cannot block the update of the active Pod.
     let strategy = DeploymentStrategy {
         type_: Some("RollingUpdate".into()),
         rolling_update: Some(RollingUpdateDeployment {

@@ -6,19 +6,17 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use metastore_operator_api::{JobPods, RestoreSource, names};
 
 use crate::context::{Cluster, Platform};
-use crate::parts::{controller, string_map, strings};
-use crate::pod::Access;
+use crate::parts::{controller_reference, string_map, strings};
+use crate::pod::PodAccess;
 
-/// A Job that runs longer than this fails.
 const JOB_DEADLINE_SECONDS: i64 = 6 * 3600;
-/// Retry only once, since a third failure would tell us nothing new.
-const JOB_RETRIES: i32 = 1;
+const JOB_BACKOFF_LIMIT: i32 = 1;
 
 /// TTL of a finished Job and its scratch volume. Its result has been recorded by then. A failed delete Job is
 /// recreated after it expires.
 const JOB_TTL_SECONDS: i32 = 3600;
 
-/// The owner of a Job. Deleting it garbage-collects the Job.
+/// The owner of a Job. Deleting the owner garbage-collects the Job.
 #[derive(Clone, Debug)]
 pub struct JobOwner<'a> {
     /// `MetaStoreBackup`, `MetaStoreTask` or `MetaStoreCluster`.
@@ -31,7 +29,7 @@ pub struct JobOwner<'a> {
     pub namespace: &'a str,
 }
 
-/// Builds the agent's Jobs.
+/// Builds Jobs that run `metastore-operator agent`.
 #[derive(Clone, Debug)]
 pub struct JobBuilder<'a> {
     /// The object that owns the Job.
@@ -51,28 +49,28 @@ impl JobBuilder<'_> {
         cluster: &Cluster<'_>,
         member: &str,
     ) -> Job {
-        let mut access = Access::to_source(self.pods, target);
+        let mut access = PodAccess::to_source(self.pods, target);
         access.add_cluster(cluster, &cluster.client_url(member));
         self.build(name, "backup", Some(cluster.name), access)
     }
 
     /// Builds the Job that restores a backup in scratch space and checks it against the hash of the live data.
     pub fn verify(&self, name: &str, source: &RestoreSource) -> Job {
-        self.build(name, "verify", None, Access::to_source(self.pods, source))
+        self.build(name, "verify", None, PodAccess::to_source(self.pods, source))
     }
 
-    /// Builds the Job that deletes an artifact and its manifest.
+    /// Builds the Job that deletes a backup's snapshot file (the artifact) and manifest.
     pub fn delete(&self, name: &str, source: &RestoreSource) -> Job {
-        self.build(name, "delete", None, Access::to_source(self.pods, source))
+        self.build(name, "delete", None, PodAccess::to_source(self.pods, source))
     }
 
-    /// Builds a Job that runs the agent command `purpose`. `cluster` is the cluster that it connects to, if any.
+    /// Builds a Job that runs the agent command `purpose`. `cluster` is the cluster that the Job connects to, if any.
     pub(crate) fn build(
         &self,
         name: &str,
         purpose: &str,
         cluster: Option<&str>,
-        mut access: Access,
+        mut access: PodAccess,
     ) -> Job {
         let owner = &self.owner;
         let mut labels = string_map([
@@ -102,11 +100,13 @@ impl JobBuilder<'_> {
                 name: Some(name.to_owned()),
                 namespace: Some(owner.namespace.to_owned()),
                 labels: Some(labels),
-                owner_references: Some(vec![controller(owner.kind, owner.name, owner.uid)]),
+                owner_references: Some(vec![controller_reference(
+                    owner.kind, owner.name, owner.uid,
+                )]),
                 ..Default::default()
             },
             spec: Some(JobSpec {
-                backoff_limit: Some(JOB_RETRIES),
+                backoff_limit: Some(JOB_BACKOFF_LIMIT),
                 active_deadline_seconds: Some(JOB_DEADLINE_SECONDS),
                 ttl_seconds_after_finished: Some(JOB_TTL_SECONDS),
                 template,

@@ -1,8 +1,7 @@
 //! The objects that the operator creates in Kubernetes, as pure functions of a cluster's spec.
 //!
 //! Defines every StatefulSet, PVC, Service, PodDisruptionBudget, Certificate and Job, and the server's configuration
-//! file. Does no I/O. Objects are built with k8s-openapi types, and mixed lists hold them as JSON. The tests compare
-//! them with `tests/snapshots`.
+//! file. Does no I/O. Functions that return several kinds of object return JSON instead of k8s-openapi types.
 //!
 //! ```no_run
 //! # use metastore_operator_resources::{Cluster, InvalidOverlay, stateful_set};

@@ -18,18 +18,18 @@ use crate::config_file::{
 };
 use crate::context::{Cluster, MEMBER};
 use crate::parts::{
-    annotate, claim_spec, claim_volume, container_port, empty_dir_volume, http_get, label,
-    matching, mount, non_empty, read_only_mount, references, secret_volume, string_map, strings,
-    variable, volume,
+    annotate, claim_spec, claim_volume, container_port, empty_dir_volume, env_var, http_get, label,
+    label_selector, mount, non_empty, read_only_mount, references, secret_volume, string_map,
+    strings, volume,
 };
-use crate::pod::{Access, container_security, pod_metadata, pod_security, pull_policy};
+use crate::pod::{PodAccess, container_security, pod_metadata, pod_security, pull_policy};
 
 /// The error for a `spec.podOverlay` that does not match Kubernetes' schema.
 #[derive(Debug, thiserror::Error)]
 #[error("spec.podOverlay is not a valid Pod template: {0}")]
 pub struct InvalidOverlay(serde_json::Error);
 
-/// The server normally exits much sooner. A leader first transfers its leadership.
+/// Time for a leadership transfer and a clean shutdown. The server normally exits much sooner.
 const TERMINATION_GRACE_SECONDS: i64 = 60;
 
 /// The largest affinity weight that Kubernetes accepts.
@@ -40,7 +40,7 @@ const MAX_AFFINITY_WEIGHT: i32 = 100;
 pub struct SeedRestore {
     /// Location of the backup.
     pub source: RestoreSource,
-    /// Added to every revision.
+    /// The amount to add to the restored revision, as with `etcdutl snapshot restore --bump-revision`.
     pub bump_revision: i64,
     /// Lower bound for the revision after the restore.
     pub min_revision: i64,
@@ -52,7 +52,7 @@ pub struct SeedRestore {
 ///
 /// # Errors
 ///
-/// Returns a message for the user if `spec.podOverlay` is not a valid Pod template.
+/// [`InvalidOverlay`] if `spec.podOverlay` is not a valid Pod template. The user must fix the spec.
 pub fn stateful_set(
     cluster: &Cluster<'_>,
     member: &str,
@@ -83,7 +83,7 @@ pub fn stateful_set(
             rolling_update: None,
         }),
         revision_history_limit: Some(2),
-        selector: matching(selector),
+        selector: label_selector(selector),
         template,
         ..Default::default()
     };
@@ -110,7 +110,7 @@ fn member_metadata(cluster: &Cluster<'_>, member: &str) -> ObjectMeta {
 ///
 /// # Errors
 ///
-/// Returns a message for the user if `spec.podOverlay` is not a valid Pod template.
+/// [`InvalidOverlay`] if `spec.podOverlay` is not a valid Pod template. The user must fix the spec.
 pub fn member_template(cluster: &Cluster<'_>) -> Result<String, InvalidOverlay> {
     let mut config = member_config(cluster, MEMBER);
     config.remove(QUOTA);
@@ -121,7 +121,7 @@ pub fn member_template(cluster: &Cluster<'_>) -> Result<String, InvalidOverlay> 
 ///
 /// # Errors
 ///
-/// Returns a message for the user if `spec.podOverlay` is not a valid Pod template.
+/// [`InvalidOverlay`] if `spec.podOverlay` is not a valid Pod template. The user must fix the spec.
 pub fn template_hash(cluster: &Cluster<'_>) -> Result<String, InvalidOverlay> {
     let template = member_template(cluster)?;
     let digest = Sha256::digest(format!("{template}\n{}", cluster.quota_bytes()).as_bytes());
@@ -184,7 +184,7 @@ fn pod_spec(cluster: &Cluster<'_>, member: &str) -> PodSpec {
             [("mirror-tls", tls, MIRROR_TLS_DIR), ("mirror-root", root, MIRROR_ROOT_DIR)]
         {
             let Some(secret) = secret else { continue };
-            // Optional, since it is not needed after the cutover and may be deleted along with the old cluster.
+            // The Secret is optional: it is unused after the cutover and may be deleted along with the old cluster.
             volumes.push(secret_volume(name, &secret, true));
             mounts.push(read_only_mount(name, dir));
         }
@@ -205,7 +205,7 @@ fn pod_spec(cluster: &Cluster<'_>, member: &str) -> PodSpec {
         tolerations: non_empty(&scheduling.tolerations),
         ..Default::default()
     };
-    spread(cluster, &mut pod);
+    add_spread_rules(cluster, &mut pod);
     pod
 }
 
@@ -228,19 +228,19 @@ fn server_container(cluster: &Cluster<'_>, mounts: Vec<VolumeMount>) -> Containe
         image_pull_policy: Some(pull_policy(spec.image.pull_policy).into()),
         command: strings(["metastore"]),
         args: Some(vec![format!("--config-file={CONFIG_DIR}/{CONFIG_FILE}")]),
-        env: Some(environment.map(|(name, value)| variable(name, value)).collect()),
+        env: Some(environment.map(|(name, value)| env_var(name, value)).collect()),
         ports: Some(vec![
             container_port("client", names::CLIENT_PORT),
             container_port("peer", names::PEER_PORT),
             container_port("metrics", names::METRICS_PORT),
         ]),
-        // Replaying a large log or installing a snapshot can be slow, so allow 12 hours.
+        // Replaying a large WAL or installing a snapshot can be slow, so allow 12 hours.
         startup_probe: Some(probe("/livez", 2, 21_600)),
         liveness_probe: Some(probe("/livez", 10, 6)),
         // Ready means that the member can serve linearizable reads.
         readiness_probe: Some(probe("/readyz", 5, 2)),
         security_context: Some(container_security()),
-        // This puts the reason for an exit into the Pod's status, and from there into the cluster's.
+        // Puts the reason for a crash into the Pod status, which the operator copies to the cluster status.
         termination_message_policy: Some("FallbackToLogsOnError".into()),
         volume_mounts: Some(mounts),
         resources: spec.resources.clone(),
@@ -248,7 +248,7 @@ fn server_container(cluster: &Cluster<'_>, mounts: Vec<VolumeMount>) -> Containe
     }
 }
 
-fn spread(cluster: &Cluster<'_>, pod: &mut PodSpec) {
+fn add_spread_rules(cluster: &Cluster<'_>, pod: &mut PodSpec) {
     let scheduling = &cluster.spec.scheduling;
     match scheduling.spread {
         Spread::Off => {}
@@ -260,7 +260,7 @@ fn spread(cluster: &Cluster<'_>, pod: &mut PodSpec) {
                 max_skew: 1,
                 topology_key: key.clone(),
                 when_unsatisfiable: "DoNotSchedule".into(),
-                label_selector: Some(matching(cluster.selector())),
+                label_selector: Some(label_selector(cluster.selector())),
                 ..Default::default()
             };
             let keys = &scheduling.topology_keys;
@@ -272,7 +272,7 @@ fn spread(cluster: &Cluster<'_>, pod: &mut PodSpec) {
 /// Adds one preferred anti-affinity term per topology key. The penalties add up, so another zone beats another node in
 /// the same zone, which beats the same node. Preferences from the spec are kept.
 fn add_anti_affinity(cluster: &Cluster<'_>, affinity: &mut Affinity) {
-    let selector = matching(cluster.selector());
+    let selector = label_selector(cluster.selector());
     let term = |key: &String| WeightedPodAffinityTerm {
         weight: MAX_AFFINITY_WEIGHT,
         pod_affinity_term: PodAffinityTerm {
@@ -295,7 +295,7 @@ fn add_anti_affinity(cluster: &Cluster<'_>, affinity: &mut Affinity) {
 /// not fit next to the restored data.
 fn add_restore(cluster: &Cluster<'_>, member: &str, restore: &SeedRestore, pod: &mut PodSpec) {
     let jobs = cluster.job_pods();
-    let mut access = Access::to_source(&jobs, &restore.source);
+    let mut access = PodAccess::to_source(&jobs, &restore.source);
     for (key, value) in [
         ("dataDirectory", json!(DATA_DIR)),
         ("name", json!(member)),
@@ -311,9 +311,9 @@ fn add_restore(cluster: &Cluster<'_>, member: &str, restore: &SeedRestore, pod: 
         access.settings["ownBackups"] = json!(format!("{}/{}", cluster.namespace, cluster.name));
     }
     access.add_settings_variable();
-    let Access { mut variables, environment, mut mounts, volumes, .. } = access;
+    let PodAccess { mut env_vars, env_from, mut mounts, volumes, .. } = access;
     if cluster.spec.auth.enabled {
-        variables.push(cluster.root_password_variable());
+        env_vars.push(cluster.root_password_variable());
     }
     mounts.extend(base_mounts());
     let container = Container {
@@ -322,11 +322,11 @@ fn add_restore(cluster: &Cluster<'_>, member: &str, restore: &SeedRestore, pod: 
         image_pull_policy: Some(pull_policy(cluster.spec.image.pull_policy).into()),
         command: strings(["metastore-operator"]),
         args: strings(["agent", "restore"]),
-        env: Some(variables),
-        env_from: Some(environment),
+        env: Some(env_vars),
+        env_from: Some(env_from),
         security_context: Some(container_security()),
         volume_mounts: Some(mounts),
-        // A ResourceQuota rejects a Pod if any of its containers lacks resources.
+        // A ResourceQuota rejects a Pod if any of its containers has no requests or limits.
         resources: jobs.resources,
         ..Default::default()
     };

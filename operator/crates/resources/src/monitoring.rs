@@ -5,7 +5,7 @@ use metastore_operator_api::{MonitorMode, names};
 use serde_json::Value;
 
 use crate::context::{Capabilities, Cluster};
-use crate::parts::{StringMap, matching};
+use crate::parts::{StringMap, label_selector};
 use crate::third_party::{POD_MONITOR, PodMetricsEndpoint, PodMonitorSpec, Relabeling, object};
 
 /// Whether Prometheus is expected to discover the members through our PodMonitor.
@@ -19,7 +19,7 @@ pub(crate) fn pod_monitors(cluster: &Cluster<'_>) -> Vec<Value> {
     let job = format!("metastore-etcd/{namespace}/{name}");
     let mut monitors = vec![pod_monitor(cluster, name, cluster.selector(), &job)];
     if cluster.spec.history.is_some() {
-        // Use a fixed job name: if a cluster were named "etcd", those alerts would mistake archivers for members.
+        // Use a fixed job name: if a cluster were named "etcd", etcd's alerts would mistake archivers for members.
         let selector = cluster.archiver_selector();
         monitors.push(pod_monitor(cluster, &names::history(name), selector, "metastore-archiver"));
     }
@@ -39,7 +39,9 @@ fn pod_monitor(cluster: &Cluster<'_>, name: &str, selector: StringMap, job: &str
         interval: "30s",
         relabelings: relabelings.into(),
     };
-    let spec =
-        PodMonitorSpec { selector: matching(selector), pod_metrics_endpoints: vec![endpoint] };
+    let spec = PodMonitorSpec {
+        selector: label_selector(selector),
+        pod_metrics_endpoints: vec![endpoint],
+    };
     object(POD_MONITOR, ObjectMeta { labels: Some(labels), ..cluster.metadata(name) }, Some(spec))
 }

@@ -32,7 +32,6 @@ pub fn annotate(metadata: &mut ObjectMeta, key: &str, value: &str) {
     metadata.annotations.get_or_insert_default().insert(key.to_owned(), value.to_owned());
 }
 
-/// Sets a label.
 pub(crate) fn label(metadata: &mut ObjectMeta, key: &str, value: &str) {
     metadata.labels.get_or_insert_default().insert(key.to_owned(), value.to_owned());
 }
@@ -46,12 +45,12 @@ pub(crate) fn non_empty<T: Clone + Default + PartialEq>(value: &T) -> Option<T> 
     (*value != T::default()).then(|| value.clone())
 }
 
-pub(crate) fn matching(labels: StringMap) -> LabelSelector {
+pub(crate) fn label_selector(labels: StringMap) -> LabelSelector {
     LabelSelector { match_labels: Some(labels), match_expressions: None }
 }
 
 /// The owner reference to one of our custom resources.
-pub(crate) fn controller(kind: &str, name: &str, uid: &str) -> OwnerReference {
+pub(crate) fn controller_reference(kind: &str, name: &str, uid: &str) -> OwnerReference {
     OwnerReference {
         api_version: format!("{GROUP}/{VERSION}"),
         kind: kind.to_owned(),
@@ -66,7 +65,7 @@ pub(crate) fn references(names: &[String]) -> Vec<LocalObjectReference> {
     names.iter().map(|name| LocalObjectReference { name: name.clone() }).collect()
 }
 
-pub(crate) fn variable(name: &str, value: &str) -> EnvVar {
+pub(crate) fn env_var(name: &str, value: &str) -> EnvVar {
     EnvVar { name: name.to_owned(), value: Some(value.to_owned()), value_from: None }
 }
 
@@ -95,7 +94,7 @@ pub(crate) fn read_only_mount(name: &str, path: &str) -> VolumeMount {
     VolumeMount { read_only: Some(true), ..mount(name, path) }
 }
 
-/// A volume without a source.
+/// Base value for struct update syntax. The caller sets the volume source.
 pub(crate) fn volume(name: &str) -> Volume {
     Volume { name: name.to_owned(), ..Default::default() }
 }
@@ -119,7 +118,7 @@ pub(crate) fn secret_volume(name: &str, secret: &str, is_optional: bool) -> Volu
     Volume { secret: Some(source), ..volume(name) }
 }
 
-/// The resources of a volume claim of this size.
+/// Builds a PVC's storage request.
 pub fn storage_request(size: &QuantityText) -> VolumeResourceRequirements {
     let requests = BTreeMap::from([("storage".to_owned(), Quantity(size.0.clone()))]);
     VolumeResourceRequirements { requests: Some(requests), limits: None }

@@ -12,22 +12,21 @@ use serde_json::{Value, json};
 use crate::config_file::CLIENT_TLS_DIR;
 use crate::context::{Cluster, Platform};
 use crate::parts::{
-    StringMap, claim_spec, claim_volume, empty_dir_volume, mount, non_empty, read_only_mount,
-    references, secret_volume, strings, to_json, variable, volume,
+    StringMap, claim_spec, claim_volume, empty_dir_volume, env_var, mount, non_empty,
+    read_only_mount, references, secret_volume, strings, to_json, volume,
 };
 
 /// Mount path of the backup volume.
 pub const BACKUP_VOLUME_DIR: &str = "/backups";
 
-/// Scratch space, where agents can keep a copy of the data.
+/// Scratch space, for snapshots and test restores.
 pub(crate) const SCRATCH_DIR: &str = "/scratch";
-/// Mount path of the store's encryption key.
+/// Mount path of the backup store's encryption key.
 const BACKUP_KEY_DIR: &str = "/etc/metastore/backup-key";
 
 /// User and group of every container: `nonroot` of distroless images.
 const USER_ID: i64 = 65532;
 
-/// Converts a pull policy to its Kubernetes name.
 pub(crate) fn pull_policy(policy: PullPolicy) -> &'static str {
     match policy {
         PullPolicy::IfNotPresent => "IfNotPresent",
@@ -36,7 +35,6 @@ pub(crate) fn pull_policy(policy: PullPolicy) -> &'static str {
     }
 }
 
-/// Security context of a Pod.
 pub(crate) fn pod_security(platform: &Platform) -> PodSecurityContext {
     let user_id = (!platform.assigns_user_ids).then_some(USER_ID);
     PodSecurityContext {
@@ -77,7 +75,6 @@ pub(crate) fn pod_metadata(
     }
 }
 
-/// Security context of a container.
 pub(crate) fn container_security() -> SecurityContext {
     SecurityContext {
         allow_privilege_escalation: Some(false),
@@ -87,27 +84,27 @@ pub(crate) fn container_security() -> SecurityContext {
     }
 }
 
-/// The settings, variables and mounts that give a container access to scratch space, a store and a cluster.
-pub(crate) struct Access {
+/// The settings, variables and mounts that give a container access to scratch space, a backup store and a cluster.
+pub(crate) struct PodAccess {
     /// Settings of the agent.
     pub(crate) settings: Value,
     /// Flags of `metastore-history`.
     pub(crate) history_flags: Vec<String>,
-    pub(crate) variables: Vec<EnvVar>,
-    /// Secrets whose keys all become variables.
-    pub(crate) environment: Vec<EnvFromSource>,
+    pub(crate) env_vars: Vec<EnvVar>,
+    /// Secrets whose keys all become environment variables.
+    pub(crate) env_from: Vec<EnvFromSource>,
     pub(crate) mounts: Vec<VolumeMount>,
     pub(crate) volumes: Vec<Volume>,
 }
 
-impl Access {
-    /// Grants access to scratch space and, if given, a store.
+impl PodAccess {
+    /// Grants access to scratch space and, if given, a backup store.
     pub(crate) fn new(pods: &JobPods, store: Option<&BackupStore>) -> Self {
         let mut access = Self {
             settings: json!({"scratchDirectory": SCRATCH_DIR}),
             history_flags: Vec::new(),
-            variables: Vec::new(),
-            environment: Vec::new(),
+            env_vars: Vec::new(),
+            env_from: Vec::new(),
             mounts: Vec::new(),
             volumes: Vec::new(),
         };
@@ -122,7 +119,7 @@ impl Access {
     /// Grants access to an artifact, or to a point in time in an archive.
     pub(crate) fn to_source(pods: &JobPods, source: &RestoreSource) -> Self {
         let mut access = Self::new(pods, Some(&source.store));
-        access.settings["artifact"] = source.title().into();
+        access.settings["artifact"] = source.display_name().into();
         if let Some(history) = &source.history {
             access.add_history("--from", &source.store, history);
             access.history_flags.extend(source.at.iter().map(|at| format!("--at={at}")));
@@ -142,21 +139,21 @@ impl Access {
         }
         if let Some(name) = store.credentials_secret() {
             let secret_ref = Some(SecretEnvSource { name: name.to_owned(), optional: None });
-            self.environment.push(EnvFromSource { secret_ref, ..Default::default() });
+            self.env_from.push(EnvFromSource { secret_ref, ..Default::default() });
         }
     }
 
-    /// Adds `flag`, set to the location of the archive of `<namespace>/<cluster>` in the store.
+    /// Adds `<flag>=<archive location>` to the `metastore-history` flags. `history` is `<namespace>/<cluster>`.
     pub(crate) fn add_history(&mut self, flag: &str, store: &BackupStore, history: &str) {
         let (root, prefix) = if let Some(s3) = &store.s3 {
-            self.set("AWS_ENDPOINT", &s3.endpoint);
-            self.set("AWS_REGION", &s3.region);
+            self.set_env("AWS_ENDPOINT", &s3.endpoint);
+            self.set_env("AWS_REGION", &s3.region);
             (format!("s3://{}", s3.bucket), s3.prefix.as_str())
         } else if let Some(gcs) = &store.gcs {
             (format!("gs://{}", gcs.bucket), gcs.prefix.as_str())
         } else if let Some(azure) = &store.azure {
-            self.set("AZURE_STORAGE_ACCOUNT_NAME", &azure.account);
-            self.set("AZURE_STORAGE_ENDPOINT", &azure.endpoint);
+            self.set_env("AZURE_STORAGE_ACCOUNT_NAME", &azure.account);
+            self.set_env("AZURE_STORAGE_ENDPOINT", &azure.endpoint);
             (format!("az://{}", azure.container), azure.prefix.as_str())
         } else {
             (BACKUP_VOLUME_DIR.to_owned(), store.pvc.as_ref().map_or("", |pvc| &pvc.prefix))
@@ -178,14 +175,14 @@ impl Access {
             self.mount_secret("client-tls", &cluster.tls_secrets().client, CLIENT_TLS_DIR);
         }
         if cluster.spec.auth.enabled {
-            self.variables.push(cluster.operator_password_variable("METASTORE_OPERATOR_PASSWORD"));
+            self.env_vars.push(cluster.operator_password_variable("METASTORE_OPERATOR_PASSWORD"));
         }
     }
 
-    /// Sets a variable, unless the value is empty.
-    pub(crate) fn set(&mut self, name: &str, value: &str) {
+    /// Sets an environment variable, unless the value is empty.
+    pub(crate) fn set_env(&mut self, name: &str, value: &str) {
         if !value.is_empty() {
-            self.variables.push(variable(name, value));
+            self.env_vars.push(env_var(name, value));
         }
     }
 
@@ -199,9 +196,9 @@ impl Access {
         if !self.history_flags.is_empty() {
             self.settings["historyFlags"] = to_json(&self.history_flags);
         }
-        // Kubernetes would expand `$(NAME)` and `$$`, which a key may contain.
+        // Kubernetes would expand `$(NAME)` and `$$`, which an etcd key in the undo flags may contain.
         let value = self.settings.to_string().replace('$', "\\u0024");
-        self.variables.insert(0, variable("METASTORE_AGENT_SETTINGS", &value));
+        self.env_vars.insert(0, env_var("METASTORE_AGENT_SETTINGS", &value));
     }
 
     /// Builds a single-container Pod template with this access. `container` supplies the name and command, and `pod`
@@ -217,14 +214,14 @@ impl Access {
         let container = Container {
             image: Some(platform.operator_image.clone()),
             image_pull_policy: Some("IfNotPresent".into()),
-            env: Some(self.variables),
-            env_from: Some(self.environment),
+            env: Some(self.env_vars),
+            env_from: Some(self.env_from),
             security_context: Some(container_security()),
             volume_mounts: Some(self.mounts),
             resources: pods.resources.clone(),
             ..container
         };
-        // Ours come first, because the first toleration that matches a taint applies.
+        // The operator's tolerations come first, because the first toleration that matches a taint applies.
         let tolerations: Vec<_> =
             pod.tolerations.iter().flatten().chain(&pods.tolerations).cloned().collect();
         let spec = PodSpec {

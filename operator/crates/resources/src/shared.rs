@@ -17,7 +17,9 @@ use serde_json::Value;
 
 use crate::context::{Capabilities, Cluster};
 use crate::monitoring::{has_pod_monitor, pod_monitors};
-use crate::parts::{StringMap, matching, non_empty, port_number, string_map, strings, to_json};
+use crate::parts::{
+    StringMap, label_selector, non_empty, port_number, string_map, strings, to_json,
+};
 use crate::third_party::{CERTIFICATE, CertificateSpec, Kind, POD_MONITOR, PrivateKey, object};
 
 /// Builds all shared objects. `voters` is the current voter count. Client Services require `is_open_to_clients`.
@@ -29,8 +31,7 @@ pub fn shared_objects(
 ) -> Vec<Value> {
     let spec = cluster.spec;
     let mut objects = Vec::new();
-    // A custom service account is the user's to manage. We don't delete ours, since members need it until they
-    // restart.
+    // The default ServiceAccount is kept after a switch to a custom one, since members use it until they restart.
     if spec.pods.service_account_name.is_empty() {
         objects.push(to_json(service_account(cluster)));
     }
@@ -151,14 +152,14 @@ fn disruption_budget(cluster: &Cluster<'_>, voters: usize) -> PodDisruptionBudge
     let quorum = i32::try_from(voters / 2 + 1).unwrap_or(i32::MAX);
     let spec = PodDisruptionBudgetSpec {
         min_available: Some(IntOrString::Int(quorum)),
-        selector: Some(matching(cluster.selector())),
+        selector: Some(label_selector(cluster.selector())),
         ..Default::default()
     };
     PodDisruptionBudget { metadata: cluster.metadata(cluster.name), spec: Some(spec), status: None }
 }
 
-/// Restricts the peer port to members, and the client port too if the spec lists the client Pods. Otherwise all other
-/// ports stay open, because sidecars and service meshes use ports of their own.
+/// Restricts the peer port to members. With `clientPodLabels`, also restricts the client port to the allowed clients.
+/// Without that field, all other ports stay open, because sidecars and service meshes use ports of their own.
 fn network_policy(cluster: &Cluster<'_>) -> NetworkPolicy {
     let range = |first: u16, last: u16| NetworkPolicyPort {
         end_port: Some(last.into()),
@@ -167,7 +168,7 @@ fn network_policy(cluster: &Cluster<'_>) -> NetworkPolicy {
     let mut ports = vec![tcp_port(names::CLIENT_PORT)];
     let clients = allowed_clients(cluster);
     if clients.is_none() {
-        // Keep the single ports as well, because some CNI plugins ignore `endPort`.
+        // The client and metrics ports are also listed individually, because some CNI plugins ignore `endPort`.
         ports.extend([range(1, names::PEER_PORT - 1), range(names::PEER_PORT + 1, u16::MAX)]);
     }
     let rules = vec![
@@ -178,7 +179,8 @@ fn network_policy(cluster: &Cluster<'_>) -> NetworkPolicy {
     ingress_policy(cluster.metadata(cluster.name), cluster.selector(), rules)
 }
 
-/// Opens the metrics port, to all Pods unless the spec lists the client Pods and the Prometheus namespaces.
+/// Allows ingress to the metrics port. Sources are restricted only if `clientPodLabels` and `metricsNamespaces` are
+/// set.
 pub(crate) fn metrics_rule(cluster: &Cluster<'_>) -> NetworkPolicyIngressRule {
     let namespaces = &cluster.spec.network_policy.metrics_namespaces;
     let mut from = allowed_clients(cluster).filter(|_| !namespaces.is_empty());
@@ -194,7 +196,7 @@ pub(crate) fn ingress_policy(
     rules: Vec<NetworkPolicyIngressRule>,
 ) -> NetworkPolicy {
     let spec = NetworkPolicySpec {
-        pod_selector: Some(matching(selector)),
+        pod_selector: Some(label_selector(selector)),
         policy_types: strings(["Ingress"]),
         ingress: Some(rules),
         egress: None,
@@ -212,16 +214,16 @@ fn tcp_port(number: u16) -> NetworkPolicyPort {
 
 /// The Pods with these labels in the policy's namespace.
 fn pods(labels: StringMap) -> NetworkPolicyPeer {
-    NetworkPolicyPeer { pod_selector: Some(matching(labels)), ..Default::default() }
+    NetworkPolicyPeer { pod_selector: Some(label_selector(labels)), ..Default::default() }
 }
 
 /// All Pods of a namespace.
 fn namespace(name: &str) -> NetworkPolicyPeer {
-    let selector = matching(string_map([("kubernetes.io/metadata.name", name)]));
+    let selector = label_selector(string_map([("kubernetes.io/metadata.name", name)]));
     NetworkPolicyPeer { namespace_selector: Some(selector), ..Default::default() }
 }
 
-/// Returns the peers that may reach the client port. `None` means everyone.
+/// Returns the sources that may reach the client port. `None` means no restriction.
 fn allowed_clients(cluster: &Cluster<'_>) -> Option<Vec<NetworkPolicyPeer>> {
     let mut from = vec![
         pods(non_empty(&cluster.spec.network_policy.client_pod_labels)?),
@@ -230,7 +232,8 @@ fn allowed_clients(cluster: &Cluster<'_>) -> Option<Vec<NetworkPolicyPeer>> {
     ];
     let operator_namespace = &cluster.platform.operator_namespace;
     if !operator_namespace.is_empty() {
-        let operator = matching(string_map([("app.kubernetes.io/name", "metastore-operator")]));
+        let operator =
+            label_selector(string_map([("app.kubernetes.io/name", "metastore-operator")]));
         from.push(NetworkPolicyPeer {
             pod_selector: Some(operator),
             ..namespace(operator_namespace)
@@ -244,7 +247,7 @@ pub fn server_names(cluster: &Cluster<'_>) -> Vec<String> {
     let mut all = vec!["localhost".to_owned()];
     for service in [cluster.name.to_owned(), names::read_service(cluster.name)] {
         all.push(service.clone());
-        all.extend(qualified(cluster, &service));
+        all.extend(qualified_names(cluster, &service));
     }
     all.extend(peer_names(cluster));
     all.extend(cluster.spec.tls.client.alt_names.iter().cloned());
@@ -253,10 +256,10 @@ pub fn server_names(cluster: &Cluster<'_>) -> Vec<String> {
 
 /// Subject alternative names for the peer certificate.
 pub fn peer_names(cluster: &Cluster<'_>) -> Vec<String> {
-    qualified(cluster, &format!("*.{}", names::peer_service(cluster.name)))
+    qualified_names(cluster, &format!("*.{}", names::peer_service(cluster.name)))
 }
 
-fn qualified(cluster: &Cluster<'_>, name: &str) -> Vec<String> {
+fn qualified_names(cluster: &Cluster<'_>, name: &str) -> Vec<String> {
     let domain = match cluster.spec.cluster_domain.as_str() {
         "" => "cluster.local",
         domain => domain,
@@ -270,21 +273,21 @@ fn qualified(cluster: &Cluster<'_>, name: &str) -> Vec<String> {
 }
 
 /// Builds the cert-manager Certificates, if the spec asks for them. Peer certificates always come from the built-in
-/// CA, since an issuer could sign a member's name for any namespace.
+/// CA, since an issuer could let other namespaces obtain a certificate for a member's host name.
 fn certificates(cluster: &Cluster<'_>) -> Vec<Value> {
     let tls = &cluster.spec.tls;
     let Some(issuer) = tls.issuer.as_ref().and_then(|issuer| issuer.cert_manager.as_ref()) else {
         return Vec::new();
     };
     let secrets = cluster.tls_secrets();
-    let make = |secret: &str, alt_names: Vec<String>, usages: &[&str]| {
+    let certificate = |secret: &str, alt_names: Vec<String>, usages: &[&str]| {
         let is_address = |name: &String| name.parse::<IpAddr>().is_ok();
         let (ip_addresses, dns_names) = alt_names.into_iter().partition(is_address);
         let spec = CertificateSpec {
             secret_name: secret,
             common_name: secret,
             duration: &tls.duration.0,
-            // cert-manager rejects a period that is not shorter than the lifetime. Its default is a third of it.
+            // cert-manager requires `renewBefore` < `duration`, and defaults to a third of `duration`.
             renew_before: (tls.renew_before.parse() < tls.duration.parse())
                 .then_some(&tls.renew_before.0),
             private_key: PrivateKey { algorithm: "ECDSA", size: 256, rotation_policy: "Always" },
@@ -295,9 +298,9 @@ fn certificates(cluster: &Cluster<'_>) -> Vec<Value> {
         };
         object(CERTIFICATE, cluster.metadata(secret), Some(spec))
     };
-    let both = ["digital signature", "server auth", "client auth"];
+    let server_usages = ["digital signature", "server auth", "client auth"];
     vec![
-        make(&secrets.server, server_names(cluster), &both),
-        make(&secrets.client, Vec::new(), &["digital signature", "client auth"]),
+        certificate(&secrets.server, server_names(cluster), &server_usages),
+        certificate(&secrets.client, Vec::new(), &["digital signature", "client auth"]),
     ]
 }

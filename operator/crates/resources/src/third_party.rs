@@ -13,7 +13,7 @@ pub(crate) type Kind = (&'static str, &'static str);
 pub(crate) const CERTIFICATE: Kind = ("cert-manager.io/v1", "Certificate");
 pub(crate) const POD_MONITOR: Kind = ("monitoring.coreos.com/v1", "PodMonitor");
 
-/// An object of any kind. Without a spec it only identifies the object.
+/// Builds an object of any kind as JSON. Omit `spec` to refer to an object, for example to delete it.
 pub(crate) fn object<S: Serialize>(kind: Kind, metadata: ObjectMeta, spec: Option<S>) -> Value {
     #[derive(Serialize)]
     #[serde(rename_all = "camelCase")]

@@ -104,7 +104,7 @@ fn config_map(cluster: &Cluster<'_>, member: &str, start: &MemberStart) -> Value
 }
 
 #[test]
-fn a_member_with_defaults() {
+fn default_member() {
     let spec = spec(json!({}));
     let text = with_cluster(&spec, |cluster| {
         let set = stateful_set(cluster, "prod-abcde", "joining", 1, None).unwrap();
@@ -159,7 +159,7 @@ fn custom_anti_affinity_is_merged_with_the_default_spread() {
 }
 
 #[test]
-fn a_member_with_everything() {
+fn member_with_all_options() {
     let spec = secure_spec();
     let store = BackupStore {
         s3: Some(S3Store {
@@ -171,7 +171,7 @@ fn a_member_with_everything() {
         ..BackupStore::default()
     };
     let restore = SeedRestore {
-        source: RestoreSource::of_artifact(store, "data/prod/1/x.db"),
+        source: RestoreSource::from_artifact(store, "data/prod/1/x.db"),
         bump_revision: 1000,
         min_revision: 0,
         is_latest_or_empty: false,
@@ -203,11 +203,11 @@ fn permissive_member_serves_plaintext_and_tls_on_one_port() {
         assert!(file.contains("client-transport-security"), "{file}");
         assert_eq!(cluster.client_url("a"), "https://a-0.prod-peer.data.svc:2379");
         let set = stateful_set(cluster, "a", "running", 1, None).unwrap();
-        assert!(pretty(&set).contains("prod-server-tls"), "it is mounted");
+        assert!(pretty(&set).contains("prod-server-tls"), "the TLS Secret is not mounted");
     });
 }
 
-/// The two intermediate modes have the same template hash, so switching between them restarts no member.
+/// Allowed and Preferred have the same template hash, so switching between them restarts no member.
 #[test]
 fn members_accept_plaintext_and_tls_during_peer_tls_migration() {
     let with_mode = |mode: &str| {
@@ -232,7 +232,7 @@ fn members_accept_plaintext_and_tls_during_peer_tls_migration() {
 }
 
 #[test]
-fn the_shared_objects() {
+fn all_shared_objects() {
     let all = Capabilities { cert_manager: true, prometheus: true };
     let spec = secure_spec();
     let objects = with_cluster(&spec, |cluster| shared_objects(cluster, 3, true, all));
@@ -244,7 +244,7 @@ fn the_shared_objects() {
 }
 
 #[test]
-fn the_jobs_of_a_backup() {
+fn backup_jobs() {
     let spec = secure_spec();
     let store = BackupStore {
         pvc: Some(PvcStore { claim_name: "backups".into(), prefix: String::new() }),
@@ -261,7 +261,7 @@ fn the_jobs_of_a_backup() {
             pods: &cluster.job_pods(),
             platform: cluster.platform,
         };
-        let artifact = RestoreSource::of_artifact(store, "data/prod/1/first.db.zst");
+        let artifact = RestoreSource::from_artifact(store, "data/prod/1/first.db.zst");
         let jobs = [
             builder.backup("first-backup", &artifact, cluster, "prod-abcde"),
             builder.verify("first-verify", &artifact),
@@ -272,12 +272,12 @@ fn the_jobs_of_a_backup() {
     insta::assert_snapshot!(text);
 }
 
-/// A verified backup must be restorable, so object stores, quotas, policies and meshes must see no difference.
+/// Verification only proves that a restore will work if both Pods have the same identity, resources and metadata.
 #[test]
 fn restore_pod_matches_the_backup_and_verify_jobs() {
     let store = BackupStore::default();
     let restore = SeedRestore {
-        source: RestoreSource::of_artifact(store, "a"),
+        source: RestoreSource::from_artifact(store, "a"),
         bump_revision: 0,
         min_revision: 0,
         is_latest_or_empty: false,
@@ -313,8 +313,8 @@ fn restore_pod_matches_the_backup_and_verify_jobs() {
                 volumes.find(|volume| volume["name"] == "scratch").cloned()
             };
             for job in [backup, test_restore] {
-                let of_restore = &member["spec"]["initContainers"][0]["resources"];
-                assert_eq!(*of_restore, job["spec"]["containers"][0]["resources"]);
+                let restore_resources = &member["spec"]["initContainers"][0]["resources"];
+                assert_eq!(*restore_resources, job["spec"]["containers"][0]["resources"]);
                 for field in ["serviceAccountName", "imagePullSecrets"] {
                     let or_empty =
                         |pod: &Value| pod["spec"].get(field).cloned().unwrap_or(json!([]));
@@ -418,7 +418,7 @@ fn pods_omit_user_ids_when_the_platform_assigns_them() {
     assert!(text.contains("runAsNonRoot"));
 }
 
-/// These are the settings that the guide recommends for Istio with strict mTLS.
+/// These are the settings that the operator guide recommends for Istio with strict mTLS.
 #[test]
 fn pod_annotations_can_disable_sidecar_injection() {
     let annotation = "sidecar.istio.io/inject";
@@ -498,7 +498,7 @@ fn memory_budget_defaults_to_the_container_limit() {
 }
 
 #[test]
-fn a_quota_fits_the_smallest_volume() {
+fn default_quota_is_a_fifth_of_the_smallest_volume() {
     const GIBIBYTE: u64 = 1 << 30;
     let quota = |quota: Option<&str>, smallest: Option<u64>| {
         let spec = spec(json!({"storage": {"size": "50Gi"}, "config": {"quota": quota}}));
@@ -525,13 +525,13 @@ fn a_quota_fits_the_smallest_volume() {
 #[test]
 fn members_can_be_rendered_from_a_recorded_template() {
     let spec = secure_spec();
-    let make = |cluster: &Cluster<'_>| {
+    let render = |cluster: &Cluster<'_>| {
         let set = stateful_set(cluster, "prod-abcde", "running", 1, None).unwrap();
         let map = config_map(cluster, "prod-abcde", &MemberStart::Run);
         (template_hash(cluster).unwrap(), set, map)
     };
     let (text, before) =
-        with_cluster(&spec, |cluster| (member_template(cluster).unwrap(), make(cluster)));
+        with_cluster(&spec, |cluster| (member_template(cluster).unwrap(), render(cluster)));
     let newer = Platform {
         server_repository: "nowhere/metastore".into(),
         assigns_user_ids: true,
@@ -539,9 +539,9 @@ fn members_can_be_rendered_from_a_recorded_template() {
     };
     with_cluster(&spec, |cluster| {
         let mut cluster = Cluster { platform: &newer, ..cluster.clone() };
-        assert_ne!(make(&cluster), before);
+        assert_ne!(render(&cluster), before);
         cluster.good_template = Some(&text);
-        assert_eq!(make(&cluster), before);
+        assert_eq!(render(&cluster), before);
     });
 }
 
@@ -572,7 +572,7 @@ fn with_history(mut spec: ClusterSpec, store: Value) -> ClusterSpec {
 }
 
 #[test]
-fn the_objects_of_a_history() {
+fn archiver_manifests() {
     let s3 = json!({"bucket": "b", "prefix": "p/", "endpoint": "http://s3", "credentialsSecretRef": {"name": "keys"}});
     let spec = with_history(secure_spec(), json!({"s3": s3, "encryptionKeyRef": {"name": "age"}}));
     let text = with_cluster(&spec, |cluster| {
@@ -615,22 +615,22 @@ fn each_store_type_maps_to_an_archive_location() {
 }
 
 #[test]
-fn archiver_restarts_no_member_hibernates_and_is_removed_with_its_field() {
+fn archiver_lifecycle_follows_the_spec_without_member_restarts() {
     let without = spec(json!({"hibernated": true}));
-    let kept = with_history(without.clone(), json!({"gcs": {"bucket": "b"}}));
+    let archived = with_history(without.clone(), json!({"gcs": {"bucket": "b"}}));
     assert_eq!(
-        with_cluster(&kept, template_hash).unwrap(),
+        with_cluster(&archived, template_hash).unwrap(),
         with_cluster(&without, template_hash).unwrap()
     );
-    let objects = with_cluster(&kept, |cluster| history_objects(cluster, false, ""));
+    let objects = with_cluster(&archived, |cluster| history_objects(cluster, false, ""));
     assert_eq!(objects[0]["spec"]["replicas"], 0);
-    for (spec, expected) in [(kept, 0), (without, objects.len())] {
+    for (spec, expected) in [(archived, 0), (without, objects.len())] {
         let obsolete = with_cluster(&spec, |cluster| {
             obsolete_objects(cluster, &history_objects(cluster, false, ""), Capabilities::default())
         });
-        let of_history =
+        let archiver_objects =
             obsolete.iter().filter(|object| object["metadata"]["name"] == "prod-history");
-        assert_eq!(of_history.count(), expected);
+        assert_eq!(archiver_objects.count(), expected);
     }
 }
 
@@ -660,7 +660,7 @@ fn metrics_port_is_open_unless_the_spec_restricts_it() {
 }
 
 #[test]
-fn only_members_match_etcd_alerts_and_all_monitors_have_prometheus_labels() {
+fn pod_monitors_have_the_expected_job_names_and_labels() {
     let spec = spec(json!({"monitoring": {"labels": {"team": "shop"}}}));
     let spec = with_history(spec, json!({"gcs": {"bucket": "b"}}));
     let pod_monitor_labels = string_map([("release", "stack"), ("team", "platform")]);

@@ -3,7 +3,7 @@
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-/// Fault rates per 1,000 requests. A pass makes a few dozen requests, so about every other pass sees a fault.
+/// Fault rates per 1,000 requests. A pass makes a few dozen requests, so about half of all passes hit a fault.
 const RESTARTS: u32 = 2;
 const REJECTIONS: u32 = 8;
 const DISCONNECTS: u32 = 4;
@@ -29,7 +29,7 @@ pub(super) struct FaultInjector {
     random: Option<StdRng>,
     /// The number of requests left until a simulated restart is over.
     downtime_requests: u32,
-    /// Rejects every request that matches this method (empty for any) and path substring with this status code.
+    /// `(method, path substring, status code)`: rejects all matching requests. An empty method matches any.
     pub(super) always_reject: Option<(&'static str, &'static str, u16)>,
 }
 
@@ -43,9 +43,9 @@ impl FaultInjector {
     }
 
     pub(super) fn next(&mut self, method: &str, path: &str) -> Option<Fault> {
-        if let Some((rejected_method, part, code)) = self.always_reject
+        if let Some((rejected_method, substring, code)) = self.always_reject
             && method.contains(rejected_method)
-            && path.contains(part)
+            && path.contains(substring)
         {
             return Some(Fault::Reject(code));
         }
@@ -55,23 +55,23 @@ impl FaultInjector {
             return Some(Fault::Disconnect);
         }
         let code = [409, 429, 500, 503, 504][random.random_range(0..5)];
-        let mut number = random.random_range(0..1000);
-        let mut is_in = |share: u32| {
-            let is_in = number < share;
-            number = number.wrapping_sub(share);
-            is_in
+        let mut roll = random.random_range(0..1000);
+        let mut hits = |rate: u32| {
+            let hits = roll < rate;
+            roll = roll.wrapping_sub(rate);
+            hits
         };
-        if is_in(RESTARTS) {
+        if hits(RESTARTS) {
             self.downtime_requests = random.random_range(5..40);
             Some(Fault::Disconnect)
-        } else if is_in(REJECTIONS) {
+        } else if hits(REJECTIONS) {
             Some(Fault::Reject(code))
-        } else if is_in(DISCONNECTS) {
+        } else if hits(DISCONNECTS) {
             Some(Fault::Disconnect)
-        } else if is_in(LOST_RESPONSES) {
+        } else if hits(LOST_RESPONSES) {
             let codes = [0, 500, 504];
             Some(Fault::FailAfterCommit(codes[random.random_range(0..codes.len())]))
-        } else if is_in(HANGS) {
+        } else if hits(HANGS) {
             Some(Fault::Hang)
         } else {
             None

@@ -1,6 +1,6 @@
 //! The archiver Deployment, the history status and the `undo` task.
 
-use metastore_operator::testing::{backup_pass, task_pass};
+use metastore_operator::testing::{reconcile_backup_once, reconcile_task_once};
 use metastore_operator_api::UndoStatus;
 
 use super::lifecycle::{spec, three_member_cluster};
@@ -16,12 +16,12 @@ async fn with_history() -> Harness {
 }
 
 #[tokio::test]
-async fn archiver_deployment_tracks_its_secrets_and_is_removed_with_its_field() {
+async fn archiver_rolls_on_secret_change_and_is_deleted_when_disabled() {
     let harness = with_history().await;
     let template = || harness.get("deployments/c-history")["spec"]["template"].clone();
     // The API server drops empty lists.
-    let no_list = json!({"spec": {"template": {"spec": {"imagePullSecrets": null}}}});
-    harness.server.world.lock().webhook = Some(("deployments/c-history", no_list));
+    let drop_list = json!({"spec": {"template": {"spec": {"imagePullSecrets": null}}}});
+    harness.server.world.lock().webhook = Some(("deployments/c-history", drop_list));
     let before = template()["metadata"].clone();
     let secret = json!({"metadata": {"name": "keys"}, "data": {"AWS_ACCESS_KEY_ID": "bmV3"}});
     harness.server.world.lock().objects.insert("secrets/keys".into(), secret);
@@ -52,9 +52,9 @@ async fn archiver_progress_causes_no_status_write() {
     merge(&mut pod, json!({"metadata": {"name": "c-history-x"}, "status": {"podIP": "127.0.0.1"}}));
     let router = axum::Router::new().route("/status", axum::routing::get(respond));
     tokio::spawn(async move { axum::serve(listener, router).await.unwrap() });
-    let written = json!([{"manager": names::FIELD_MANAGER, "subresource": "status", "time": Timestamp::now() + Duration::from_secs(3600)}]);
+    let fields = json!([{"manager": names::FIELD_MANAGER, "subresource": "status", "time": Timestamp::now() + Duration::from_secs(3600)}]);
     harness.server.world.lock().other_pods.push(pod);
-    harness.server.world.lock().at("metastoreclusters/c")["metadata"]["managedFields"] = written;
+    harness.server.world.lock().at("metastoreclusters/c")["metadata"]["managedFields"] = fields;
     harness.settle().await;
     let history = &harness.get("metastoreclusters/c")["status"]["history"];
     assert!(history["until"].is_string() && history["lastVerified"].is_string(), "{history}");
@@ -71,8 +71,8 @@ async fn with_plan() -> Harness {
         text: "the plan".into(),
         ..UndoStatus::default()
     };
-    let end = json!({"terminated": {"exitCode": 0, "message": json!(plan).to_string()}});
-    let agent = json!({"name": "agent", "state": end, "image": "", "imageID": "", "ready": false, "restartCount": 0});
+    let state = json!({"terminated": {"exitCode": 0, "message": json!(plan).to_string()}});
+    let agent = json!({"name": "agent", "state": state, "image": "", "imageID": "", "ready": false, "restartCount": 0});
     let pod = json!({"metadata": {"name": "undo"}, "status": {"containerStatuses": [agent]}});
     harness.server.world.lock().other_pods.push(pod);
     harness
@@ -81,7 +81,7 @@ async fn with_plan() -> Harness {
 #[tokio::test]
 async fn plugin_applies_an_undo_plan_only_after_confirmation() {
     let harness = with_plan().await;
-    let writing = || {
+    let applied_undos = || {
         let specs = harness
             .paths("metastoretasks")
             .into_iter()
@@ -91,7 +91,7 @@ async fn plugin_applies_an_undo_plan_only_after_confirmation() {
     assert_eq!(plugin_with_input(&harness, &["undo", "c", "prefix=a"], "no\n").await, None);
     let arguments = ["undo", "c", "prefix=a", "--dry-run", "--yes"];
     assert!(plugin_with_input(&harness, &arguments, "").await.unwrap().contains("the plan"));
-    assert!(writing().is_empty());
+    assert!(applied_undos().is_empty());
     plugin_with_input(&harness, &["undo", "c", "prefix=a", "--dry-run", "--at=2h"], "")
         .await
         .unwrap();
@@ -100,7 +100,7 @@ async fn plugin_applies_an_undo_plan_only_after_confirmation() {
     let restore_point = harness.paths("metastoretasks").iter().find_map(at).unwrap();
     assert_eq!(Timestamp::now().duration_since(restore_point).as_hours(), 2);
     plugin_with_input(&harness, &["undo", "c", "prefix=a", "--exact"], "yes\n").await.unwrap();
-    let [undo] = writing().try_into().unwrap();
+    let [undo] = applied_undos().try_into().unwrap();
     assert!(contains(&undo, &json!({"plannedAt": 80, "exact": true})), "{undo}");
     assert!(undo["expiresAt"].is_string(), "{undo}");
 }
@@ -150,13 +150,14 @@ async fn restored_or_reapplied_task_does_not_run_again() {
     harness.settle().await;
     assert_eq!(harness.get("metastoretasks/u")["status"]["phase"], "Succeeded");
     let identity = harness.get("configmaps/c-identity");
-    // First only the annotation records the run, then only the identity, as when a manifest is reapplied from Git.
+    // In the first iteration, only the task's annotation records the earlier run. In the second, only the identity
+    // ConfigMap does, as when a manifest is reapplied from Git.
     harness.server.world.lock().at("configmaps/c-identity")["data"]["startedTasks"] = json!("[]");
     for _ in 0..2 {
         let task = serde_json::from_value(recreate(&harness, "metastoretasks/u")).unwrap();
         harness.settle().await;
         assert_eq!(harness.paths("jobs"), [""; 0]);
-        task_pass(&task, &harness.context).await.unwrap();
+        reconcile_task_once(&task, &harness.context).await.unwrap();
         let status = &harness.get("metastoretasks/u")["status"];
         assert_eq!(status["phase"], "Rejected");
         assert!(contains(&status["conditions"][1], &json!({"type": "Ready", "status": "True"})));
@@ -167,8 +168,8 @@ async fn restored_or_reapplied_task_does_not_run_again() {
 }
 
 #[tokio::test]
-async fn task_with_the_name_of_a_failed_one_is_stalled() {
-    // The Job of the undo ends without a report.
+async fn recreated_failed_task_is_stalled() {
+    // The task fails because its undo Job leaves no termination message.
     let harness = three_member_cluster().await;
     let task = json!({
         "apiVersion": "metastore.io/v1alpha1",
@@ -182,7 +183,7 @@ async fn task_with_the_name_of_a_failed_one_is_stalled() {
     assert_eq!(harness.get("metastoretasks/t")["status"]["phase"], "Failed");
     *harness.server.crash_policy.lock() = CrashPolicy::None;
     let task = serde_json::from_value(recreate(&harness, "metastoretasks/t")).unwrap();
-    task_pass(&task, &harness.context).await.unwrap();
+    reconcile_task_once(&task, &harness.context).await.unwrap();
     let status = &harness.get("metastoretasks/t")["status"];
     let stalled = json!({"type": "Stalled", "status": "True", "reason": "AlreadyStarted"});
     assert!(contains(&status["conditions"][3], &stalled), "{status}");
@@ -200,9 +201,11 @@ async fn recreated_backup_keeps_its_artifact_unless_it_is_foreign() {
             "status": {"phase": "Succeeded", "artifact": artifact, "clusterID": "7777"},
         });
         harness.server.world.lock().objects.insert("metastorebackups/b".into(), backup.clone());
-        backup_pass(&serde_json::from_value(backup).unwrap(), &harness.context).await.unwrap();
+        reconcile_backup_once(&serde_json::from_value(backup).unwrap(), &harness.context)
+            .await
+            .unwrap();
         let backup = serde_json::from_value(recreate(&harness, "metastorebackups/b")).unwrap();
-        backup_pass(&backup, &harness.context).await.unwrap();
+        reconcile_backup_once(&backup, &harness.context).await.unwrap();
         assert_eq!(harness.get("metastorebackups/b")["status"]["artifact"] == artifact, is_kept);
         assert_eq!(harness.paths("jobs").is_empty(), is_kept);
     }

@@ -39,13 +39,13 @@ fn container(name: &str, state: Value) -> Value {
 
 #[tokio::test]
 async fn job_reports_why_its_pod_cannot_start() {
-    let preparing = json!({"containerStatuses": [
+    let creating = json!({"containerStatuses": [
         container("agent", json!({"waiting": {"reason": "ContainerCreating"}})),
     ]});
     let no_secret = json!({"containerStatuses": [container("agent", json!({"waiting": {
         "reason": "CreateContainerConfigError", "message": "secret \"keys\" not found",
     }}))]});
-    let no_node = json!({"conditions": [{
+    let unschedulable = json!({"conditions": [{
         "type": "PodScheduled", "status": "False", "reason": "Unschedulable",
         "message": "0/3 nodes are available: persistentvolumeclaim \"backups\" not found.",
     }]});
@@ -54,10 +54,10 @@ async fn job_reports_why_its_pod_cannot_start() {
     for (pod, warning, expected) in [
         (None, "", ""),
         (None, quota, quota),
-        (Some(preparing.clone()), "", ""),
-        (Some(preparing), mount, mount),
+        (Some(creating.clone()), "", ""),
+        (Some(creating), mount, mount),
         (Some(no_secret), "", "secret \"keys\" not found"),
-        (Some(no_node), "", "persistentvolumeclaim \"backups\" not found"),
+        (Some(unschedulable), "", "persistentvolumeclaim \"backups\" not found"),
     ] {
         match state_with(pod, warning).await {
             JobState::Waiting(why) => {
@@ -68,22 +68,22 @@ async fn job_reports_why_its_pod_cannot_start() {
     }
 }
 
-/// Older service meshes inject such a sidecar into every Pod.
+/// Older service meshes inject a sidecar that never exits.
 #[tokio::test]
 async fn running_sidecar_does_not_block_job_completion() {
     let status = |exit_code: i32, message: &str| {
-        let ended = json!({"terminated": {"exitCode": exit_code, "message": message}});
+        let terminated = json!({"terminated": {"exitCode": exit_code, "message": message}});
         json!({"phase": "Running", "containerStatuses": [
             container("istio-proxy", json!({"running": {}})),
-            container("agent", ended),
+            container("agent", terminated),
         ]})
     };
     let report = VerifyReport { restore_seconds: 3, message: "equal".into() };
     let text = serde_json::to_string(&report).unwrap();
     let state = state_with(Some(status(0, &text)), "").await;
     assert_eq!(state, JobState::Succeeded(JobReport::Verify(report)));
-    let state = state_with(Some(status(1, "no room")), "").await;
-    assert_eq!(state, JobState::Failed("no room".into()));
+    let state = state_with(Some(status(1, "disk full")), "").await;
+    assert_eq!(state, JobState::Failed("disk full".into()));
 }
 
 #[tokio::test]

@@ -7,8 +7,8 @@ use futures::StreamExt;
 use metastore_proto::etcdserverpb as pb;
 
 /// The most passes that a scenario may take, including crashes and faults.
-const SCENARIO_PASSES_MAX: usize = 400;
-/// Testing every crash point takes minutes, so at an effort of 1 a run covers one of this many shards.
+const MAX_SCENARIO_PASSES: usize = 400;
+/// Testing every crash point takes minutes, so they are sharded. Each run tests one shard, chosen by the seed.
 const SHARDS: u64 = 24;
 
 /// The number of clusters simulated concurrently. They mostly wait for I/O.
@@ -61,7 +61,7 @@ const LIFECYCLE: &[Scenario] = &[
         title: "raise a CORRUPT alarm",
         trigger: |world| {
             let id = follower(world);
-            raise(world, pb::AlarmType::Corrupt, id);
+            raise_alarm(world, pb::AlarmType::Corrupt, id);
         },
         is_done: |world| has_voters(world, 3) && world.state.alarms.is_empty(),
     },
@@ -69,7 +69,7 @@ const LIFECYCLE: &[Scenario] = &[
         title: "raise a NOSPACE alarm",
         trigger: |world| {
             for member in world.state.list.clone() {
-                raise(world, pb::AlarmType::Nospace, member.id);
+                raise_alarm(world, pb::AlarmType::Nospace, member.id);
                 world.state.sizes.insert(member.id, QUOTA);
             }
             world.state.revision += 1000;
@@ -143,7 +143,6 @@ const LIFECYCLE: &[Scenario] = &[
     Scenario {
         title: "scale in to one",
         trigger: |world| {
-            // Any member may be the one that remains. A departing leader transfers leadership first.
             spec(world)["replicas"] = json!(1);
         },
         is_done: |world| {
@@ -206,7 +205,7 @@ pub(super) fn spec(world: &mut World) -> &mut Value {
 pub(super) fn has_voters(world: &World, count: usize) -> bool {
     let list = &world.state.list;
     list.len() == count
-        && list.iter().all(|member| !member.is_learner && world.runs(member.id))
+        && list.iter().all(|member| !member.is_learner && world.is_running(member.id))
         && world.all("statefulsets").count() == count
 }
 
@@ -221,7 +220,7 @@ fn follower(world: &World) -> u64 {
     list.find(|member| member.id != world.state.leader).unwrap().id
 }
 
-fn raise(world: &mut World, kind: pb::AlarmType, member_id: u64) {
+fn raise_alarm(world: &mut World, kind: pb::AlarmType, member_id: u64) {
     world.state.alarms.push(pb::AlarmMember { member_id, alarm: kind as i32 });
 }
 
@@ -240,32 +239,32 @@ impl Scenario {
         harness.server.simulate(&mut world);
     }
 
-    /// Runs passes until the scenario is done and the operator is idle. `when` describes the injected faults.
-    async fn run(&self, harness: &Harness, when: &str) {
-        self.run_with(harness, when, |_| {}).await;
+    /// Runs passes until the scenario is done and the operator is idle. `faults` describes the injected faults.
+    async fn run(&self, harness: &Harness, faults: &str) {
+        self.run_with(harness, faults, |_| {}).await;
     }
 
-    /// Also calls `before_pass` with the number of changes so far, before each pass.
-    async fn run_with(&self, harness: &Harness, when: &str, mut before_pass: impl FnMut(usize)) {
+    /// Like `run`, but calls `before_pass` with the number of writes so far before each pass.
+    async fn run_with(&self, harness: &Harness, faults: &str, mut before_pass: impl FnMut(usize)) {
         let server = &harness.server;
         server.changes.lock().clear();
-        for _ in 0..SCENARIO_PASSES_MAX {
+        for _ in 0..MAX_SCENARIO_PASSES {
             let changes_before = server.changes.lock().len();
             before_pass(changes_before);
             let outcome = harness.try_pass().await;
             let world = server.world.lock();
             let violations = &world.state.violations;
-            assert!(violations.is_empty(), "{}, {when}: {violations:?}", self.title);
-            let is_quiet = server.changes.lock().len() == changes_before;
-            if matches!(outcome, Some(Ok(_))) && is_quiet && (self.is_done)(&world) {
+            assert!(violations.is_empty(), "{}, {faults}: {violations:?}", self.title);
+            let is_idle = server.changes.lock().len() == changes_before;
+            if matches!(outcome, Some(Ok(_))) && is_idle && (self.is_done)(&world) {
                 let bootstraps = 1 + world.state.restores;
-                assert_eq!(world.state.bootstraps, bootstraps, "{}, {when}", self.title);
+                assert_eq!(world.state.bootstraps, bootstraps, "{}, {faults}", self.title);
                 return;
             }
         }
         let world = server.world.lock();
         panic!(
-            "{}, {when}: did not converge: {:#?}\n{:#?}\n{:#}",
+            "{}, {faults}: did not converge: {:#?}\n{:#?}\n{:#}",
             self.title,
             server.changes.lock(),
             world.state,
@@ -302,7 +301,6 @@ impl Checkpoint {
     }
 }
 
-/// The operator crashes after every write, before it sees the response.
 #[tokio::test]
 async fn lifecycle_survives_a_crash_after_every_write() {
     let harness = Checkpoint::default().start(FaultInjector::default()).await;
@@ -313,7 +311,7 @@ async fn lifecycle_survives_a_crash_after_every_write() {
     }
 }
 
-/// Crashes the operator once, at a sample of each scenario's writes to the API server and to members.
+/// Replays each scenario for a sample of its writes, crashing the operator once, right after that write.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lifecycle_survives_a_crash_after_any_single_write() {
     let shards = SHARDS.div_ceil(metastore_tests::effort());
@@ -324,20 +322,20 @@ async fn lifecycle_survives_a_crash_after_any_single_write() {
         let harness = checkpoint.start(FaultInjector::default()).await;
         scenario.begin(&harness);
         let mut passes = Vec::new();
-        let note = |changes| passes.push((changes, Checkpoint::of(&harness)));
-        scenario.run_with(&harness, "no faults", note).await;
+        let save_checkpoint = |changes| passes.push((changes, Checkpoint::of(&harness)));
+        scenario.run_with(&harness, "no faults", save_checkpoint).await;
         let changes = harness.server.changes.lock().clone();
-        let is_in_shard = |(number, _): &(usize, &String)| *number as u64 % shards == shard;
+        let is_in_shard = |(index, _): &(usize, &String)| *index as u64 % shards == shard;
         futures::stream::iter(changes.iter().enumerate().filter(is_in_shard))
-            .for_each_concurrent(CONCURRENT_RUNS, |(number, call)| {
+            .for_each_concurrent(CONCURRENT_RUNS, |(index, call)| {
                 // The passes before the crash are deterministic, so resume from a checkpoint.
                 let mut before = passes.iter().rev();
-                let (earlier, checkpoint) = before.find(|(earlier, _)| *earlier <= number).unwrap();
+                let (offset, checkpoint) = before.find(|(offset, _)| *offset <= index).unwrap();
                 async move {
                     let harness = checkpoint.start(FaultInjector::default()).await;
-                    *harness.server.crash_policy.lock() = CrashPolicy::One(number - earlier);
-                    let when = format!("crashing after {call}");
-                    scenario.run(&harness, &when).await;
+                    *harness.server.crash_policy.lock() = CrashPolicy::One(index - offset);
+                    let faults = format!("crashing after {call}");
+                    scenario.run(&harness, &faults).await;
                 }
             })
             .await;
@@ -360,11 +358,10 @@ async fn lifecycle_survives_a_crash_after_any_single_write() {
         "AuthDisable",
     ] {
         let is_call = |call: &String| call.starts_with(&format!("{method} of "));
-        assert!(calls.iter().any(is_call), "no operator called {method}: {calls:#?}");
+        assert!(calls.iter().any(is_call), "the operator never called {method}: {calls:#?}");
     }
 }
 
-/// Runs the lifecycle against an API server that hangs, restarts and rejects requests.
 #[tokio::test]
 async fn lifecycle_survives_api_server_faults() {
     for seed in metastore_tests::seeds(1) {
@@ -420,7 +417,7 @@ async fn long_running_call_is_sent_once_and_polled() {
         world.at(&path)["status"]["phase"] = json!("Lost");
         id
     };
-    for _ in 0..PASSES_MAX {
+    for _ in 0..MAX_PASSES {
         harness.pass().await;
         let world = harness.server.world.lock();
         let mut list = world.state.list.iter();
@@ -442,7 +439,7 @@ async fn api_errors_are_reported_in_the_status_until_they_clear() {
         found.unwrap().clone()
     };
     let state = harness.server.world.lock().state.clone();
-    for (rejected_method, part, code, reason, words) in [
+    for (rejected_method, part, code, reason, expected) in [
         ("PATCH", "/statefulsets/", 500, "ReconcileFailed", "rejected with 500"),
         ("PATCH", "/statefulsets/", 429, "ReconcileFailed", "rejected with 429"),
         ("GET", "/pods", 503, "ObservationFailed", "rejected with 503"),
@@ -455,7 +452,7 @@ async fn api_errors_are_reported_in_the_status_until_they_clear() {
         let condition = progressing();
         assert_eq!(condition["reason"], reason, "{condition}");
         let message = condition["message"].as_str().unwrap();
-        assert!(message.contains(words), "{message}");
+        assert!(message.contains(expected), "{message}");
         assert_eq!(harness.server.world.lock().state, state);
     }
     harness.server.faults.lock().always_reject = None;
@@ -470,7 +467,7 @@ async fn api_errors_are_reported_in_the_status_until_they_clear() {
 }
 
 #[tokio::test]
-async fn a_repair_is_observed_through_other_members_and_reported_once() {
+async fn storage_repair_is_observed_via_peers_and_reported_once() {
     let harness = three_member_cluster().await;
     {
         let mut world = harness.server.world.lock();
@@ -490,14 +487,14 @@ async fn a_repair_is_observed_through_other_members_and_reported_once() {
 }
 
 #[tokio::test]
-async fn a_new_cluster_does_not_inherit_the_backoff_of_a_deleted_one() {
+async fn recreating_a_cluster_resets_backoff() {
     let harness = three_member_cluster().await;
     harness.server.world.lock().objects.remove("services/c-read");
     harness.server.faults.lock().always_reject = Some(("PATCH", "/services/", 403));
     assert!(harness.try_pass().await.unwrap().is_err());
     harness.server.faults.lock().always_reject = None;
     harness.pass().await;
-    assert!(harness.get("services/c-read").is_null(), "it backs off");
+    assert!(harness.get("services/c-read").is_null(), "the retry is delayed by backoff");
     harness.server.world.lock().at("metastoreclusters/c")["metadata"]["uid"] = json!("new");
     harness.pass().await;
     assert!(!harness.get("services/c-read").is_null());

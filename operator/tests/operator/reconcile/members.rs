@@ -19,10 +19,9 @@ use super::*;
 
 /// The cluster ID, regardless of which member bootstraps.
 const CLUSTER_ID: u64 = 0x7777;
-/// The size of a fragmented store, and the size in use.
+/// The database size before defragmentation, which shrinks it to `DB_IN_USE`.
 pub(super) const DB_SIZE: i64 = 64 << 20;
 pub(super) const DB_IN_USE: i64 = 8 << 20;
-/// The backend quota.
 pub(super) const QUOTA: i64 = 2 << 30;
 
 /// The committed state, and the state of each member.
@@ -55,7 +54,7 @@ pub(super) struct Auth {
     pub(super) is_enabled: bool,
     /// Users and their passwords.
     pub(super) users: BTreeMap<String, String>,
-    has_role: bool,
+    has_root_role: bool,
     /// Users with the root role.
     administrators: BTreeSet<String>,
 }
@@ -79,7 +78,6 @@ const UNKNOWN_MEMBER: (Code, &str) = (Code::NotFound, "etcdserver: member not fo
 
 const UNKNOWN_USER: (Code, &str) = (Code::FailedPrecondition, "etcdserver: user name not found");
 
-/// A running member.
 pub(super) struct Running {
     pub(super) id: u64,
     pub(super) address: IpAddr,
@@ -92,7 +90,7 @@ impl Drop for Running {
     }
 }
 
-/// The loopback addresses of one test. No test needs more than the 250 available at a time.
+/// A pool of 250 loopback addresses for one test, allocated round-robin.
 pub(super) struct Addresses {
     network: [u8; 2],
     last: u8,
@@ -128,7 +126,6 @@ impl Addresses {
     }
 }
 
-/// Starts a fake member.
 pub(super) fn start(server: &Arc<Server>, addresses: &mut Addresses, id: u64) -> Running {
     let listener = addresses.listen();
     let address = listener.local_addr().unwrap().ip();
@@ -144,7 +141,7 @@ async fn serve(
 ) -> Response {
     let method = request.uri().path().rsplit('/').next().unwrap().to_owned();
     let token = request.headers().get("token").cloned();
-    let body = axum::body::to_bytes(request.into_body(), BODY_BYTES_MAX).await.unwrap();
+    let body = axum::body::to_bytes(request.into_body(), MAX_BODY_BYTES).await.unwrap();
     let is_slow = server.world.lock().slow_method == Some(method.as_str());
     if is_slow {
         *server.slow_calls.lock() += 1;
@@ -157,7 +154,7 @@ async fn serve(
             return grpc_error((Code::Unavailable, "the member has exited"));
         }
         if world.repairing == Some(id) {
-            return grpc_error((Code::Unavailable, "its client port is closed"));
+            return grpc_error((Code::Unavailable, "the client port is closed"));
         }
         if world.broken_method == Some(method.as_str()) {
             return grpc_error((Code::Internal, "disk failure"));
@@ -166,7 +163,6 @@ async fn serve(
         // Skip the five-byte gRPC frame header.
         let result = world.handle_rpc(id, &method, &body[5..], token.as_ref());
         let change = (world.state != before).then(|| format!("{method} of {id:x}"));
-        // Most calls are reads, which need no reaction.
         if change.is_some() {
             server.simulate(&mut world);
         }
@@ -203,14 +199,13 @@ fn grpc_error((code, text): (Code, &'static str)) -> Response {
 }
 
 impl World {
-    /// Whether the member is running.
-    pub(super) fn runs(&self, id: u64) -> bool {
+    pub(super) fn is_running(&self, id: u64) -> bool {
         self.running.values().any(|member| member.id == id)
     }
 
     fn running_voters(&self) -> usize {
         let voters = self.state.list.iter().filter(|member| !member.is_learner);
-        voters.filter(|member| self.runs(member.id)).count()
+        voters.filter(|member| self.is_running(member.id)).count()
     }
 
     pub(super) fn has_quorum(&self) -> bool {
@@ -263,7 +258,7 @@ impl World {
         Some(member.id)
     }
 
-    /// Elects a new leader if the current one is down. Without a quorum there is none.
+    /// Elects a new leader if the current one is down. Clears the leader if quorum is lost.
     pub(super) fn elect(&mut self) {
         if !self.has_quorum() {
             self.state.leader = 0;
@@ -271,7 +266,7 @@ impl World {
         }
         let can_lead = |id: u64| {
             let member = self.state.list.iter().find(|member| member.id == id);
-            member.is_some_and(|member| !member.is_learner) && self.runs(id)
+            member.is_some_and(|member| !member.is_learner) && self.is_running(id)
         };
         if !can_lead(self.state.leader) {
             let mut ids = self.state.list.iter().map(|member| member.id);
@@ -295,16 +290,16 @@ impl World {
         body: &[u8],
         token: Option<&HeaderValue>,
     ) -> RpcResult {
-        let is_open = matches!(method, "Status" | "Authenticate");
-        if !is_open && self.state.leader == 0 {
+        let is_always_allowed = matches!(method, "Status" | "Authenticate");
+        if !is_always_allowed && self.state.leader == 0 {
             return Err((Code::Unavailable, "etcdserver: no leader"));
         }
         let token = token.and_then(|token| token.to_str().ok());
-        if !is_open && !self.state.auth.authorizes(token) {
+        if !is_always_allowed && !self.state.auth.authorizes(token) {
             return Err((Code::Unauthenticated, "etcdserver: invalid auth token"));
         }
         match method {
-            "Status" => match read::<pb::StatusRequest>(body).member {
+            "Status" => match decode::<pb::StatusRequest>(body).member {
                 0 => Ok(self.status(id).encode_to_vec()),
                 other if self.repairing == Some(other) => {
                     let errors = vec![format!("{REPAIRING}: catching up with a leader")];
@@ -317,24 +312,24 @@ impl World {
                 members: self.state.list.clone(),
             }
             .encode_to_vec()),
-            "MemberAdd" => self.add(&read(body)),
-            "MemberPromote" => self.promote(&read(body)),
-            "MemberRemove" => self.remove(&read(body)),
-            "MemberUpdate" => self.update(&read(body)),
-            "MoveLeader" => self.move_leader(id, &read(body)),
+            "MemberAdd" => self.add(&decode(body)),
+            "MemberPromote" => self.promote(&decode(body)),
+            "MemberRemove" => self.remove(&decode(body)),
+            "MemberUpdate" => self.update(&decode(body)),
+            "MoveLeader" => self.move_leader(id, &decode(body)),
             "Defragment" => {
                 self.state.sizes.insert(id, DB_IN_USE);
                 Ok(pb::DefragmentResponse::default().encode_to_vec())
             }
-            "Alarm" => Ok(self.alarm(&read(body)).encode_to_vec()),
+            "Alarm" => Ok(self.alarm(&decode(body)).encode_to_vec()),
             "HashKV" => Ok(pb::HashKvResponse {
                 header: self.header(id),
                 hash: 1,
-                hash_revision: read::<pb::HashKvRequest>(body).revision,
+                hash_revision: decode::<pb::HashKvRequest>(body).revision,
                 ..pb::HashKvResponse::default()
             }
             .encode_to_vec()),
-            "Compact" => self.compact(&read(body)),
+            "Compact" => self.compact(&decode(body)),
             // Only sent to a cluster that mirrors another.
             "MirrorStatus" => Ok(MirrorStatusResponse {
                 header: self.header(id),
@@ -351,11 +346,11 @@ impl World {
                 self.state.has_cut_over = true;
                 Ok(CutoverResponse::default().encode_to_vec())
             }
-            "Authenticate" => self.authenticate(&read(body)),
+            "Authenticate" => self.authenticate(&decode(body)),
             // These tests have no MetaStoreUser objects.
             "RoleList" => Ok(Vec::new()),
             "UserAdd" => {
-                let request = read::<pb::AuthUserAddRequest>(body);
+                let request = decode::<pb::AuthUserAddRequest>(body);
                 if self.state.auth.users.contains_key(&request.name) {
                     let text = "etcdserver: user name already exists";
                     return Err((Code::FailedPrecondition, text));
@@ -365,7 +360,7 @@ impl World {
                 Ok(Vec::new())
             }
             "UserChangePassword" => {
-                let request = read::<pb::AuthUserChangePasswordRequest>(body);
+                let request = decode::<pb::AuthUserChangePasswordRequest>(body);
                 let users = &mut self.state.auth.users;
                 match users.get_mut(&request.name) {
                     Some(password) => *password = request.password,
@@ -374,14 +369,14 @@ impl World {
                 Ok(Vec::new())
             }
             "RoleAdd" => {
-                if std::mem::replace(&mut self.state.auth.has_role, true) {
+                if std::mem::replace(&mut self.state.auth.has_root_role, true) {
                     Err((Code::FailedPrecondition, "etcdserver: role name already exists"))
                 } else {
                     Ok(Vec::new())
                 }
             }
             "UserGrantRole" => {
-                let user = read::<pb::AuthUserGrantRoleRequest>(body).user;
+                let user = decode::<pb::AuthUserGrantRoleRequest>(body).user;
                 self.state.auth.administrators.insert(user);
                 Ok(Vec::new())
             }
@@ -443,7 +438,7 @@ impl World {
     }
 
     fn promote(&mut self, request: &pb::MemberPromoteRequest) -> RpcResult {
-        let is_ready = self.runs(request.id);
+        let is_ready = self.is_running(request.id);
         let mut list = self.state.list.iter_mut();
         let member = list.find(|member| member.id == request.id).ok_or(UNKNOWN_MEMBER)?;
         if !is_ready || !member.is_learner {
@@ -478,7 +473,7 @@ impl World {
             return Err((Code::FailedPrecondition, "etcdserver: not leader"));
         }
         let is_voter = |member: &pb::Member| member.id == request.target_id && !member.is_learner;
-        if !self.state.list.iter().any(is_voter) || !self.runs(request.target_id) {
+        if !self.state.list.iter().any(is_voter) || !self.is_running(request.target_id) {
             return Err((Code::FailedPrecondition, "etcdserver: bad leader transferee"));
         }
         self.state.leader = request.target_id;
@@ -521,6 +516,6 @@ impl World {
     }
 }
 
-fn read<M: Message + Default>(body: &[u8]) -> M {
+fn decode<M: Message + Default>(body: &[u8]) -> M {
     M::decode(body).unwrap()
 }

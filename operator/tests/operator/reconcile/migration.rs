@@ -41,8 +41,8 @@ async fn etcd_service_can_be_redirected_and_reverted_until_cutover() {
     run_scenario(
         &harness,
         "redirect the Service",
-        |world| add_task(world, "take", json!({"redirectService": {"service": "etcd"}})),
-        |world| phase(world, "take") == "Succeeded",
+        |world| add_task(world, "redirect", json!({"redirectService": {"service": "etcd"}})),
+        |world| phase(world, "redirect") == "Succeeded",
     )
     .await;
     let redirected = harness.get("services/etcd")["spec"].clone();
@@ -56,8 +56,8 @@ async fn etcd_service_can_be_redirected_and_reverted_until_cutover() {
     run_scenario(
         &harness,
         "revert the Service",
-        |world| add_task(world, "return", json!({"revertService": {"service": "etcd"}})),
-        |world| phase(world, "return") == "Succeeded",
+        |world| add_task(world, "revert", json!({"revertService": {"service": "etcd"}})),
+        |world| phase(world, "revert") == "Succeeded",
     )
     .await;
     assert_eq!(harness.get("services/etcd")["spec"], service["spec"]);

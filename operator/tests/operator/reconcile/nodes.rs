@@ -5,9 +5,9 @@ use kube::runtime::watcher::Event;
 use super::lifecycle::{has_voters, run_scenario, spec, three_member_cluster};
 use super::*;
 
-/// Drains must bypass the default limit of one replacement per hour.
+/// Node drains must bypass the default limit of one member replacement per hour.
 #[tokio::test]
-async fn nodes_with_local_volumes_are_upgraded_unattended() {
+async fn members_with_local_volumes_move_off_cordoned_nodes() {
     let harness = three_member_cluster().await;
     spec(&mut harness.server.world.lock())["recovery"] = json!({});
     let set_node = |name: &str, is_cordoned: bool| {

@@ -7,7 +7,7 @@ use tokio::process::Command;
 use super::lifecycle::three_member_cluster;
 use super::*;
 
-/// Runs `kubectl metastore`, reconciling until it exits, and returns its output.
+/// Runs `kubectl metastore` and returns its stdout. The operator keeps reconciling until the command exits.
 async fn plugin(harness: &Harness, arguments: &[&str]) -> String {
     plugin_with_input(harness, arguments, "").await.unwrap()
 }

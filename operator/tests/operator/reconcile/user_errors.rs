@@ -1,13 +1,13 @@
 //! Mistakes by users and their tools, none of which may lose data.
 
-use metastore_operator::testing::{backup_pass, schedule_pass};
+use metastore_operator::testing::{reconcile_backup_once, reconcile_schedule_once};
 
 use super::lifecycle::{
     condition_is, has_voters, is_restored, restore, run_scenario, spec, three_member_cluster,
 };
 use super::*;
 
-fn has(world: &World, path: &str) -> bool {
+fn exists(world: &World, path: &str) -> bool {
     world.objects.contains_key(path)
 }
 
@@ -54,8 +54,7 @@ async fn changed_root_password_is_applied() {
     run_scenario(
         &harness,
         "the password in the root Secret changes",
-        // "another"
-        |world| world.at("secrets/c-root")["data"]["password"] = json!("YW5vdGhlcg=="),
+        |world| world.at("secrets/c-root")["data"]["password"] = base64("another"),
         |world| world.state.auth.users["root"] == "another",
     )
     .await;
@@ -63,24 +62,24 @@ async fn changed_root_password_is_applied() {
 
 #[tokio::test]
 async fn operator_regains_access_after_losing_its_user_or_a_password() {
-    fn is_known(world: &World) -> bool {
+    fn password_matches(world: &World) -> bool {
         let stored = &world.object("secrets/c-operator")["data"]["password"];
-        let known = world.state.auth.users.get(names::OPERATOR_USER);
-        known.is_some_and(|known| *stored == base64(known))
+        let actual = world.state.auth.users.get(names::OPERATOR_USER);
+        actual.is_some_and(|actual| *stored == base64(actual))
     }
     let harness = with_authentication().await;
     run_scenario(
         &harness,
-        "the user is deleted",
+        "the operator's user is deleted",
         |world| drop(world.state.auth.users.remove(names::OPERATOR_USER)),
-        is_known,
+        password_matches,
     )
     .await;
     run_scenario(
         &harness,
-        "its Secret is deleted",
+        "the operator's Secret is deleted",
         |world| drop(world.objects.remove("secrets/c-operator")),
-        is_known,
+        password_matches,
     )
     .await;
     run_scenario(
@@ -99,15 +98,15 @@ async fn operator_regains_access_after_losing_its_user_or_a_password() {
     .await;
 }
 
-/// Whether both passwords match their Secrets, and no member still runs the password reset template.
-fn knows_all_passwords(world: &World) -> bool {
+/// Whether both passwords match their Secrets, and no member still runs with the Pod template that resets them.
+fn passwords_match_secrets(world: &World) -> bool {
     let users = &world.state.auth.users;
-    let is_known = |secret: &str, user: &str| {
+    let password_matches = |secret: &str, user: &str| {
         let password = &world.object(secret)["data"]["password"];
-        users.get(user).is_some_and(|known| *password == base64(known))
+        users.get(user).is_some_and(|actual| *password == base64(actual))
     };
-    is_known("secrets/c-root", "root")
-        && is_known("secrets/c-operator", names::OPERATOR_USER)
+    password_matches("secrets/c-root", "root")
+        && password_matches("secrets/c-operator", names::OPERATOR_USER)
         && has_voters(world, 3)
         && condition_is(world, "AllMembersUpdated", "True")
 }
@@ -119,7 +118,7 @@ async fn cluster_survives_deletion_of_all_secrets() {
         &harness,
         "kubectl delete secret -l metastore.io/cluster=c",
         |world| world.objects.retain(|path, _| !path.starts_with("secrets/")),
-        knows_all_passwords,
+        passwords_match_secrets,
     )
     .await;
 }
@@ -130,7 +129,7 @@ async fn cluster_recovers_from_its_volumes_and_spec() {
     let harness = with_authentication().await;
     run_scenario(
         &harness,
-        "only the volumes are left, and the object is applied again with a typo",
+        "only the volumes are left, and the cluster is recreated with a mistyped image",
         |world| {
             world.objects.retain(|path, _| {
                 path.starts_with("persistentvolumeclaims/")
@@ -152,12 +151,12 @@ async fn cluster_recovers_from_its_volumes_and_spec() {
         &harness,
         "the typo is corrected",
         |world| spec(world)["image"]["repository"] = json!("a"),
-        knows_all_passwords,
+        passwords_match_secrets,
     )
     .await;
 }
 
-/// Argo CD prunes objects that have its label and no owner reference.
+/// Argo CD prunes objects that have its tracking label and no owner reference.
 #[tokio::test]
 async fn persistent_objects_are_safe_from_gitops_pruning() {
     let harness = with_authentication().await;
@@ -168,7 +167,7 @@ async fn persistent_objects_are_safe_from_gitops_pruning() {
         .filter(|(path, _)| !path.starts_with("metastore") && !path.starts_with("pods/"))
         .filter(|(_, object)| object["metadata"]["ownerReferences"].is_null())
         .collect();
-    // Three volumes, the identity, the CA and two passwords.
+    // Three PVCs, the identity ConfigMap, the CA Secret and two password Secrets.
     assert_eq!(persistent.len(), 7, "{persistent:#?}");
     for (path, object) in persistent {
         let label = &object["metadata"]["labels"]["app.kubernetes.io/instance"];
@@ -181,25 +180,25 @@ async fn obsolete_objects_are_deleted() {
     let harness = three_member_cluster().await;
     run_scenario(
         &harness,
-        "a network policy",
+        "enable the NetworkPolicy",
         |world| spec(world)["networkPolicy"] = json!({"enabled": true}),
-        |world| has(world, "networkpolicies/c") && has(world, "poddisruptionbudgets/c"),
+        |world| exists(world, "networkpolicies/c") && exists(world, "poddisruptionbudgets/c"),
     )
     .await;
     run_scenario(
         &harness,
-        "no policy, and one member",
+        "disable the NetworkPolicy and scale down to one member",
         |world| {
             spec(world)["networkPolicy"] = json!({"enabled": false});
             spec(world)["replicas"] = json!(1);
         },
-        |world| !has(world, "networkpolicies/c") && !has(world, "poddisruptionbudgets/c"),
+        |world| !exists(world, "networkpolicies/c") && !exists(world, "poddisruptionbudgets/c"),
     )
     .await;
 }
 
 #[tokio::test]
-async fn foreign_service_is_not_adopted() {
+async fn unmanaged_service_is_not_adopted() {
     let harness = Harness::new(Server::default()).await;
     let service = json!({"metadata": {"name": "c-peer"}, "spec": {"selector": {"app": "etcd"}}});
     let path = "services/c-peer".to_owned();
@@ -232,20 +231,20 @@ async fn service_of_another_managed_cluster_is_not_redirected() {
             let task = json!({
                 "apiVersion": "metastore.io/v1alpha1",
                 "kind": "MetaStoreTask",
-                "metadata": {"name": "take", "namespace": "n", "generation": 1},
+                "metadata": {"name": "redirect", "namespace": "n", "generation": 1},
                 "spec": {"clusterRef": {"name": "c"}, "redirectService": {"service": "other"}},
             });
-            let objects = [("services/other", service()), ("metastoretasks/take", task)];
+            let objects = [("services/other", service()), ("metastoretasks/redirect", task)];
             let objects = objects.map(|(path, object)| (path.to_owned(), object));
             world.objects.extend(objects);
         },
-        |world| world.object("metastoretasks/take")["status"]["phase"] == "Failed",
+        |world| world.object("metastoretasks/redirect")["status"]["phase"] == "Failed",
     )
     .await;
     assert_eq!(harness.get("services/other"), service());
 }
 
-/// The last known good spec applies meanwhile.
+/// The operator falls back to the last known good spec.
 #[tokio::test]
 async fn members_are_managed_while_the_spec_is_rejected() {
     let harness = three_member_cluster().await;
@@ -305,9 +304,9 @@ async fn members_are_replaced_while_other_objects_cannot_converge() {
     let harness = three_member_cluster().await;
     run_scenario(
         &harness,
-        "a network policy",
+        "enable the NetworkPolicy",
         |world| spec(world)["networkPolicy"] = json!({"enabled": true}),
-        |world| has(world, "networkpolicies/c"),
+        |world| exists(world, "networkpolicies/c"),
     )
     .await;
     run_scenario(
@@ -356,7 +355,7 @@ async fn members_are_managed_while_the_user_provided_secret_is_missing() {
     .await;
     run_scenario(
         &harness,
-        "it is gone, and so is a member's configuration",
+        "the user-provided Secret and a member's ConfigMap are deleted",
         |world| {
             world.objects.remove("secrets/own");
             let name = world.state.list[0].name.clone();
@@ -364,7 +363,7 @@ async fn members_are_managed_while_the_user_provided_secret_is_missing() {
         },
         |world| {
             let mut members = world.state.list.iter();
-            members.all(|member| has(world, &format!("configmaps/{}", member.name)))
+            members.all(|member| exists(world, &format!("configmaps/{}", member.name)))
         },
     )
     .await;
@@ -394,13 +393,16 @@ async fn replacing_a_cert_manager_secret_keeps_its_type() {
         },
         |world| {
             let secret = world.object("secrets/c-server-tls");
-            !secret["data"]["tls.crt"].is_null() && secret["type"] == "kubernetes.io/tls"
+            let certificate = &secret["data"]["tls.crt"];
+            certificate.is_string()
+                && *certificate != base64("old")
+                && secret["type"] == "kubernetes.io/tls"
         },
     )
     .await;
 }
 
-/// Otherwise, members that restart meanwhile could not reach their peers.
+/// Otherwise, members that restart during the change could not reach their peers.
 #[tokio::test]
 async fn members_keep_their_certificates_when_the_issuer_changes() {
     let harness = three_member_cluster().await;
@@ -414,15 +416,14 @@ async fn members_keep_their_certificates_when_the_issuer_changes() {
                 "client": {"mode": "Permissive"}, "issuer": {"operatorCA": {}},
             });
         },
-        |world| has(world, "secrets/c-server-tls") && has(world, "secrets/c-ca"),
+        |world| exists(world, "secrets/c-server-tls") && exists(world, "secrets/c-ca"),
     )
     .await;
     assert_eq!(harness.get("secrets/c-peer-tls"), before);
 }
 
-/// Its owner wants to keep it.
 #[tokio::test]
-async fn foreign_certificate_is_not_overwritten() {
+async fn unmanaged_certificate_is_not_overwritten() {
     let harness = three_member_cluster().await;
     let secret = json!({
         "metadata": {"name": "c-server-tls"}, "data": {"tls.crt": base64("own"), "tls.key": base64("own")},
@@ -454,10 +455,10 @@ async fn password_removed_from_its_secret_is_restored() {
         |world| {
             let data = &world.object("secrets/c-root")["data"];
             let mut pods = world.all("pods");
-            let desired = &world.object("metastoreclusters/c")["status"]["conditions"];
+            let conditions = &world.object("metastoreclusters/c")["status"]["conditions"];
             !data["password"].is_null()
                 && data["key"] == "eA=="
-                && desired.to_string().contains("AllMembersUpdated")
+                && conditions.to_string().contains("AllMembersUpdated")
                 && pods.all(|(_, pod)| !pod["metadata"]["annotations"].is_null())
         },
     )
@@ -569,7 +570,7 @@ async fn cluster_without_a_version_keeps_its_current_version() {
     harness.server.world.lock().objects.remove(identity);
     harness.settle().await;
     assert!(!harness.get(identity).is_null());
-    assert_eq!(image(&harness), before, "after losing the identity");
+    assert_eq!(image(&harness), before, "after losing the identity ConfigMap");
     run_scenario(
         &harness,
         "the user sets the new version",
@@ -612,18 +613,18 @@ async fn backup_and_restore_work_while_the_spec_is_rolled_back() {
     assert_eq!(previous, None);
     let backup = serde_json::from_value(backup).unwrap();
     harness.server.faults.lock().always_reject = Some(("PATCH", "/jobs/", 403));
-    backup_pass(&backup, &harness.context).await.unwrap();
-    let waits = &harness.get("metastorebackups/b")["status"]["conditions"][0];
-    assert_eq!([&waits["reason"], &waits["message"]], ["JobPending", "rejected with 403"]);
+    reconcile_backup_once(&backup, &harness.context).await.unwrap();
+    let pending = &harness.get("metastorebackups/b")["status"]["conditions"][0];
+    assert_eq!([&pending["reason"], &pending["message"]], ["JobPending", "rejected with 403"]);
     harness.server.faults.lock().always_reject = None;
-    backup_pass(&backup, &harness.context).await.unwrap();
+    reconcile_backup_once(&backup, &harness.context).await.unwrap();
     let container = &harness.get("jobs/b-backup")["spec"]["template"]["spec"]["containers"][0];
     assert_eq!(container["name"], "agent");
     assert_eq!(container["resources"], Value::Null);
 
     // Do not bump the generation, or the operator would retry the bad spec.
     restore(&mut harness.server.world.lock());
-    for _ in 0..3 * PASSES_MAX {
+    for _ in 0..3 * MAX_PASSES {
         harness.try_pass().await;
         if is_restored(&harness.server.world.lock()) {
             return;
@@ -641,21 +642,24 @@ async fn restore_keeps_the_members_until_its_volume_can_be_created() {
     harness.settle().await;
     assert_eq!(harness.paths("statefulsets"), members);
     let status = harness.get("metastoreclusters/c")["status"].to_string();
-    assert!(status.contains("a new volume beside the old ones: rejected with 403"), "{status}");
+    assert!(
+        status.contains("a new volume in addition to the old ones: rejected with 403"),
+        "{status}"
+    );
     harness.server.faults.lock().always_reject = None;
     run_scenario(&harness, "the quota is raised", |_| {}, is_restored).await;
 }
 
 #[tokio::test]
 async fn test_restore_completes_despite_a_sidecar() {
-    for backs_up in [true, false] {
+    for safety_backup in [true, false] {
         let harness = three_member_cluster().await;
         {
             let mut world = harness.server.world.lock();
             world.has_sidecars = true;
             restore(&mut world);
             world.at("metastoretasks/f")["spec"]["restoreInPlace"]["safetyBackup"] =
-                json!(backs_up);
+                json!(safety_backup);
         }
         run_scenario(&harness, "a restore", |_| {}, |world| world.state.bootstraps == 2).await;
         assert_eq!(harness.paths("jobs"), [""; 0]);
@@ -700,11 +704,11 @@ async fn backup_is_retained_until_the_new_cluster_has_bootstrapped_from_it() {
     }
     let schedule = serde_json::from_value(schedule).unwrap();
     let is_expired = async || {
-        schedule_pass(&schedule, &harness.context).await.unwrap();
+        reconcile_schedule_once(&schedule, &harness.context).await.unwrap();
         let metadata = &harness.get("metastorebackups/old")["metadata"];
         metadata["annotations"][names::EXPIRED_ANNOTATION] == "true"
     };
-    assert!(!is_expired().await, "it is being restored");
+    assert!(!is_expired().await, "a backup must not expire while it is being restored");
     harness.server.world.lock().at("metastoreclusters/c")["status"] = json!({"clusterID": "7"});
     assert!(is_expired().await);
 }
@@ -807,7 +811,7 @@ async fn quota_tracks_actual_volume_capacity() {
     .await;
 }
 
-/// A new object bootstraps from a backup, but the previous cluster's volumes still exist.
+/// A new MetaStoreCluster bootstraps from a backup, but the previous cluster's volumes still exist.
 #[tokio::test]
 async fn bootstrap_backup_is_rejected_when_volumes_already_exist() {
     let harness = three_member_cluster().await;
@@ -842,7 +846,7 @@ async fn two_installations_do_not_roll_members_back_and_forth() {
     harness.server.changes.lock().clear();
     for _ in 0..10 {
         let object = harness.get("metastoreclusters/c");
-        pass(&serde_json::from_value(object).unwrap(), &other).await.unwrap();
+        reconcile_once(&serde_json::from_value(object).unwrap(), &other).await.unwrap();
         harness.pass().await;
     }
     let after: Vec<_> = sets.iter().map(|set| harness.get(set)).collect();

@@ -9,7 +9,7 @@ use super::*;
 const USER: &str = "metastoreusers/orders";
 const SECRET: &str = "secrets/orders-user";
 
-/// A member with authentication enabled, and its cluster's objects.
+/// A real member with authentication enabled, and a fake Kubernetes API server.
 struct Fixture {
     member: Member,
     administrator: MemberClient,
@@ -46,11 +46,11 @@ impl Fixture {
         sync_users(&self.harness.context, cluster, &self.administrator, now).await.unwrap();
     }
 
-    fn change(&self, path: &str, change: impl FnOnce(&mut Value)) {
-        change(self.harness.server.world.lock().at(path));
+    fn edit_object(&self, path: &str, edit: impl FnOnce(&mut Value)) {
+        edit(self.harness.server.world.lock().at(path));
     }
 
-    fn ready(&self) -> (Value, Value) {
+    fn ready_condition(&self) -> (Value, Value) {
         let condition = &self.harness.get(USER)["status"]["conditions"][0];
         (condition["status"].clone(), condition["reason"].clone())
     }
@@ -68,26 +68,26 @@ impl Fixture {
 
     async fn may_put(&self, token: &str, key: &'static str) -> bool {
         let put = pb::PutRequest { key: key.into(), ..pb::PutRequest::default() };
-        let put = self.member.client().kv.put(with(token, put)).await;
+        let put = self.member.client().kv.put(authenticated(token, put)).await;
         put.is_ok()
     }
 
     async fn may_read(&self, token: &str, key: &'static str) -> bool {
         let range = pb::RangeRequest { key: key.into(), ..pb::RangeRequest::default() };
-        let range = self.member.client().kv.range(with(token, range)).await;
+        let range = self.member.client().kv.range(authenticated(token, range)).await;
         range.is_ok()
     }
 
     /// Returns the auth revision, which grows with every change to a user or role.
     async fn auth_revision(&self) -> u64 {
         let mut client = AuthClient::new(self.member.client().channel);
-        let request = with(&self.token, pb::AuthStatusRequest {});
+        let request = authenticated(&self.token, pb::AuthStatusRequest {});
         let result = client.auth_status(request).await.unwrap();
         result.into_inner().auth_revision
     }
 }
 
-fn with<T>(token: &str, message: T) -> tonic::Request<T> {
+fn authenticated<T>(token: &str, message: T) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
     let token = token.parse().unwrap();
     request.metadata_mut().insert("token", token);
@@ -95,10 +95,10 @@ fn with<T>(token: &str, message: T) -> tonic::Request<T> {
 }
 
 #[tokio::test]
-async fn user_tracks_its_object_until_the_object_is_deleted() {
+async fn user_is_created_updated_and_deleted() {
     let fixture = Fixture::new().await;
     fixture.sync().await;
-    assert_eq!(fixture.ready(), (json!("True"), json!("AsExpected")));
+    assert_eq!(fixture.ready_condition(), (json!("True"), json!("AsExpected")));
     let status = fixture.harness.get(USER)["status"].to_string();
     assert!(!status.contains(&fixture.password()), "{status}");
     let token = fixture.log_in(&fixture.password()).await.unwrap();
@@ -107,9 +107,9 @@ async fn user_tracks_its_object_until_the_object_is_deleted() {
     assert!(!fixture.may_put(&token, "prices").await);
     assert!(!fixture.may_read(&token, "other").await);
 
-    // The server has a special case for a second range with the same start key.
+    // If two permissions share a start key, granting the second one again duplicates it. Syncing must still converge.
     for access in ["Read", "ReadWrite", "Write"] {
-        fixture.change(USER, |user| {
+        fixture.edit_object(USER, |user| {
             user["spec"]["permissions"] = json!([
                 {"access": "Read", "key": "a"},
                 {"access": access, "key": "a", "rangeEnd": "c"},
@@ -126,7 +126,7 @@ async fn user_tracks_its_object_until_the_object_is_deleted() {
     assert!(!fixture.may_read(&token, "orders/1").await);
 
     // The user changes the password in the Secret.
-    fixture.change(SECRET, |secret| {
+    fixture.edit_object(SECRET, |secret| {
         secret["data"]["password"] = json!(k8s_openapi::ByteString(b"another".to_vec()));
         secret["metadata"]["resourceVersion"] = json!("2");
     });
@@ -138,7 +138,7 @@ async fn user_tracks_its_object_until_the_object_is_deleted() {
     assert_eq!(fixture.log_in("another").await, None);
     let revision = fixture.auth_revision().await;
     fixture.sync().await;
-    assert_eq!(fixture.auth_revision().await, revision, "its role is gone, too");
+    assert_eq!(fixture.auth_revision().await, revision, "the role was already deleted");
 }
 
 #[tokio::test]
@@ -150,9 +150,9 @@ async fn manually_created_user_is_left_alone() {
         password: "own".into(),
         ..pb::AuthUserAddRequest::default()
     };
-    client.user_add(with(&fixture.token, user)).await.unwrap();
+    client.user_add(authenticated(&fixture.token, user)).await.unwrap();
     fixture.sync().await;
-    assert_eq!(fixture.ready(), (json!("False"), json!("NameConflict")));
+    assert_eq!(fixture.ready_condition(), (json!("False"), json!("NameConflict")));
     fixture.harness.server.world.lock().objects.remove(USER);
     fixture.sync().await;
     assert!(fixture.log_in("own").await.is_some());

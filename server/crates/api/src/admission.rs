@@ -80,9 +80,6 @@ impl Services {
     }
 
     /// Runs the checks of etcd's interceptors. Returns whether the client requires a leader.
-    ///
-    /// # Errors
-    /// `NotSupportedForLearner`, `InvalidClientAPIVersion` or `NoLeader`.
     fn check(
         &self,
         headers: &HeaderMap,
@@ -142,8 +139,7 @@ impl Services {
     }
 }
 
-/// A write response up to this size is sent even if the client is at its limit. The stream itself uses about as much
-/// memory.
+/// Write responses up to this size may exceed the client's byte limit. An HTTP/2 stream uses about as much memory.
 const SMALL_RESPONSE_BYTES: usize = 4096;
 
 /// A unary call in flight.
@@ -155,7 +151,7 @@ pub struct Call {
     pub headers: HeaderMap,
     /// Request extensions: the client's address and certificate.
     pub extensions: Extensions,
-    /// The share of the list budget that the response holds until it has been sent.
+    /// Memory reserved for a large range response, held until the response has been sent.
     pub list_reservation: Mutex<Option<ListReservation>>,
     counted: CountedCall,
     rpc: &'static Rpc,
@@ -174,7 +170,7 @@ struct BytesReservation {
 }
 
 impl Call {
-    /// Reads a request and runs the admission checks. `on_learner` decides whether a learner serves it.
+    /// Reads a request and runs the admission checks. `learner_policy` decides whether a learner serves it.
     ///
     /// # Errors
     /// The error response to send if the request is malformed, over a limit or not permitted.
@@ -183,7 +179,7 @@ impl Call {
         rpc: &'static Rpc,
         request: Request<RequestBody>,
         remote: Option<SocketAddr>,
-        on_learner: fn(&Req) -> bool,
+        learner_policy: fn(&Req) -> bool,
         clients: AllowedClients,
     ) -> Result<(Self, Req), Box<Response<ResponseBody>>> {
         let reject = |status: Status| Box::new(call::failure(status));
@@ -215,16 +211,16 @@ impl Call {
         // As in grpc-go, an undecodable request is not counted as a call.
         let mut counted = CountedCall::start(rpc, &parts.headers);
         counted.received(1, message.len());
-        // Credentials are only read while authentication is on.
         let credentials = if services.keyspace().auth().is_enabled() {
             credentials(&parts.headers, &extensions)
         } else {
             Credentials::None
         };
-        let checked = match services.check(&parts.headers, on_learner(&request), CallType::Unary) {
-            Ok(_) => services.check_client(clients, &credentials).await,
-            Err(error) => Err(error),
-        };
+        let checked =
+            match services.check(&parts.headers, learner_policy(&request), CallType::Unary) {
+                Ok(_) => services.check_client(clients, &credentials).await,
+                Err(error) => Err(error),
+            };
         if let Err(error) = checked {
             let status = Status::from(error);
             counted.end(status.code());
@@ -261,14 +257,14 @@ impl Call {
         self.services.keyspace()
     }
 
-    /// The caller's address. `None`: a client on a Unix socket, or this process itself.
+    /// The caller's address, or `None` for Unix sockets and in-process calls.
     pub fn remote(&self) -> Option<SocketAddr> {
         self.remote
     }
 
     /// Runs the handler, inside the call's span if there is one.
-    pub async fn run<F: Future>(&self, response: F) -> F::Output {
-        self.counted.run(response).await
+    pub async fn run<F: Future>(&self, handler: F) -> F::Output {
+        self.counted.run(handler).await
     }
 
     /// Responds to the client.
@@ -303,7 +299,7 @@ impl Call {
         }
     }
 
-    /// Swaps the request's byte reservation for one that covers the response. `None`: the response is not counted.
+    /// Swaps the request's byte reservation for one that covers the response. Returns `None` if no limit applies.
     fn reserve_response(&mut self, bytes: usize) -> Result<Option<Reservation>, Status> {
         let Some(reservation) = self.reservation.take() else {
             return Ok(None);
@@ -387,7 +383,7 @@ pub async fn serve_stream<Req, Resp, F>(
     rpc: &'static Rpc,
     request: Request<RequestBody>,
     remote: Option<SocketAddr>,
-    on_learner: fn(&Req) -> bool,
+    learner_policy: fn(&Req) -> bool,
     clients: AllowedClients,
     open: fn(StreamCall, Req) -> F,
 ) -> Response<ResponseBody>
@@ -410,7 +406,7 @@ where
         async move {
             let (metadata, extensions, request) = request.into_parts();
             let headers = metadata.into_headers();
-            let serves_as_learner = on_learner(&request);
+            let serves_as_learner = learner_policy(&request);
             let call = StreamCall::begin(services, headers, extensions, serves_as_learner, clients)
                 .await?;
             open(call, request).await.map(tonic::Response::new)
@@ -423,10 +419,10 @@ where
             .await
     })
     .await;
-    hold(response, reservation)
+    with_reservation(response, reservation)
 }
 
-/// Counts a stream against the client's limit. `None`: the client has no limit.
+/// Counts a stream against the client's limit. Returns `None` if limits are disabled.
 ///
 /// # Errors
 /// `too many requests` if the client is at its limit.
@@ -442,12 +438,12 @@ pub fn reserve_stream(
 }
 
 /// Keeps a reservation until the stream has ended.
-pub fn hold(
+pub fn with_reservation(
     response: Response<ResponseBody>,
     reservation: Option<Reservation>,
 ) -> Response<ResponseBody> {
     match reservation {
         None => response,
-        Some(reservation) => response.map(|body| body.holding(reservation)),
+        Some(reservation) => response.map(|body| body.with_guard(reservation)),
     }
 }

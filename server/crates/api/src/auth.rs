@@ -23,7 +23,7 @@ use tonic::Status;
 use crate::admission::Call;
 
 /// Generates handlers that propose their request and respond with only a header.
-macro_rules! proposed {
+macro_rules! proposal_handlers {
     ($($function:ident: $variant:ident($request:ident) -> $response:ident;)*) => {
         $(pub async fn $function(call: &Call, request: $request) -> Result<$response, Status> {
             let proposal = Request::$variant(request);
@@ -34,7 +34,7 @@ macro_rules! proposed {
     };
 }
 
-proposed! {
+proposal_handlers! {
     enable: AuthEnable(AuthEnableRequest) -> AuthEnableResponse;
     disable: AuthDisable(AuthDisableRequest) -> AuthDisableResponse;
     user_delete: AuthUserDelete(AuthUserDeleteRequest) -> AuthUserDeleteResponse;
@@ -50,7 +50,7 @@ proposed! {
 
 /// Reads users and roles linearizably and checks that the client may see them.
 ///
-/// etcd sends these reads through the log. This gives the same responses without a log entry.
+/// etcd sends these reads through the Raft log. A read index gives the same responses without a log entry.
 async fn read(
     call: &Call,
     kind: RequestKind,

@@ -1,6 +1,7 @@
 //! The Cluster service. Headers have revision 0, as in etcd.
 
 use metastore_member::cluster::changes::parse_peer_urls;
+use metastore_proto::MemberId;
 use metastore_proto::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
     MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
@@ -46,7 +47,7 @@ pub async fn remove(
     call: &Call,
     MemberRemoveRequest { id }: MemberRemoveRequest,
 ) -> Result<MemberRemoveResponse, Status> {
-    let members = call.member().remove_member(id).await?;
+    let members = call.member().remove_member(MemberId(id)).await?;
     Ok(MemberRemoveResponse { header: header(call), members: to_members(members) })
 }
 
@@ -54,7 +55,7 @@ pub async fn update(
     call: &Call,
     MemberUpdateRequest { id, peer_ur_ls }: MemberUpdateRequest,
 ) -> Result<MemberUpdateResponse, Status> {
-    let members = call.member().update_member(id, peer_ur_ls).await?;
+    let members = call.member().update_member(MemberId(id), peer_ur_ls).await?;
     Ok(MemberUpdateResponse { header: header(call), members: to_members(members) })
 }
 
@@ -68,7 +69,7 @@ pub async fn list(
     call.keyspace().check_identified(&call.credentials).await?;
     Ok(MemberListResponse {
         header: header(call),
-        members: to_members(call.member().directory.list()),
+        members: to_members(call.member().member_list.list()),
     })
 }
 
@@ -76,6 +77,6 @@ pub async fn promote(
     call: &Call,
     MemberPromoteRequest { id }: MemberPromoteRequest,
 ) -> Result<MemberPromoteResponse, Status> {
-    let members = call.member().promote_member(id).await?;
+    let members = call.member().promote_member(MemberId(id)).await?;
     Ok(MemberPromoteResponse { header: header(call), members: to_members(members) })
 }

@@ -1,8 +1,7 @@
-//! A port of etcd's Go package `concurrency` for the Lock and Election services. Each waiter is a key under the name,
-//! attached to the waiter's lease. The oldest key owns the lock.
+//! A port of etcd's Go package `concurrency` for the Lock and Election services. Each waiter creates a leased key
+//! that is prefixed with the lock or election name. The oldest key owns the lock.
 //!
-//! The keys and their order are those of the Go package, so its `Mutex` and `Election` contend with
-//! our services for the same name.
+//! The key layout matches the Go package, so its `Mutex` and `Election` interoperate with these services.
 
 use bytes::Bytes;
 use http::{Extensions, HeaderMap};
@@ -36,7 +35,7 @@ const UNRECOGNISED: [EtcdError; 6] = [
     EtcdError::TimeoutWaitAppliedIndex,
 ];
 
-/// The operations that both services are built from, performed on behalf of one client.
+/// The operations that the Lock and Election services are built from, performed on behalf of one client.
 #[derive(Clone)]
 pub struct Session {
     caller: Caller<Services>,
@@ -61,7 +60,7 @@ impl Session {
     /// Returns the caller's lease, or grants a new one that is never renewed.
     ///
     /// # Errors
-    /// If the lease cannot be granted, for example because the store is full.
+    /// The status of LeaseGrant, such as `database space exceeded`. Return it to the client.
     pub async fn lease(&self, lease: i64) -> Result<i64, Status> {
         if lease != 0 {
             return Ok(lease);
@@ -88,14 +87,18 @@ impl Session {
         self.caller.unary(rpc::DELETE_RANGE.path(), &request).await.map_err(client_status)
     }
 
-    /// Waits until no key under `prefix` was created at or before `created_max`.
+    /// Waits until no key under `prefix` was created at or before `max_create_revision`.
     ///
     /// # Errors
-    /// If a read fails or the watch is cancelled.
-    pub async fn wait_for_older(&self, prefix: &Bytes, created_max: i64) -> Result<(), Status> {
+    /// The status of the failed read or cancelled watch. Return it to the client.
+    pub async fn wait_for_older(
+        &self,
+        prefix: &Bytes,
+        max_create_revision: i64,
+    ) -> Result<(), Status> {
         loop {
             let mut request = first_by_creation(prefix, range_request::SortOrder::Descend);
-            request.max_create_revision = created_max;
+            request.max_create_revision = max_create_revision;
             let response = self.range(request).await?;
             let Some(last) = response.kvs.first() else {
                 return Ok(());
@@ -135,7 +138,7 @@ impl Watch {
     /// The next response with events, or `None` once the stream has ended.
     ///
     /// # Errors
-    /// If the watch was cancelled, with clientv3's wording.
+    /// The error that clientv3 would report if the watch fails or is cancelled.
     pub async fn next(&mut self) -> Result<Option<WatchResponse>, Status> {
         while let Some(message) = self.responses.next_message().await {
             let response = WatchResponse::decode(message.map_err(client_status)?)
@@ -168,7 +171,7 @@ pub fn prefix_of(name: &[u8]) -> Bytes {
     Bytes::from([name, b"/"].concat())
 }
 
-/// A waiter's key: the prefix and its lease, in Go's `%x`.
+/// A waiter's key: the prefix followed by the lease id in hexadecimal (Go's `%x`).
 pub fn waiter_key(prefix: &[u8], lease: i64) -> Bytes {
     let sign = if lease < 0 { "-" } else { "" };
     Bytes::from([prefix, format!("{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat())
@@ -252,7 +255,7 @@ pub struct WaiterGuard {
 }
 
 impl WaiterGuard {
-    /// Runs `request` unless [`WaiterGuard::disarm`] is called.
+    /// Creates a guard that executes `request` on drop, unless [`WaiterGuard::disarm`] is called.
     pub fn armed(session: &Session, request: TxnRequest) -> Self {
         Self { session: session.clone(), request: Some(request) }
     }

@@ -1,10 +1,10 @@
 //! Sends watch progress notifications to a kube-apiserver before it requests them.
 //!
 //! The API server serves consistent lists from its watch cache. It reads the current revision with a get on the
-//! watched prefix, then waits for its watch to reach that revision. If nothing changes under the prefix, that takes a
-//! progress notification, which it requests up to 100 ms later. We send one right after the get.
+//! watched prefix, then waits for its watch to reach that revision. If nothing changes under the prefix, it needs a
+//! progress notification, which it only requests up to 100 ms later. We send one right after the get.
 //!
-//! Since Kubernetes 1.38 it also waits for its cache after a failed transaction, so we send one then too.
+//! Since Kubernetes 1.38, the API server also waits for its cache after a failed transaction, so we send one then too.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -48,19 +48,19 @@ impl EarlyProgress {
     }
 
     /// Starts tracking a watch stream from `remote`.
-    pub fn stream(&self, remote: SocketAddr, stream: StreamControl) -> WatchedStream {
-        WatchedStream { clients: self.clone(), remote, stream }
+    pub fn stream(&self, remote: SocketAddr, stream: StreamControl) -> TrackedStream {
+        TrackedStream { clients: self.clone(), remote, stream }
     }
 }
 
 /// A stream whose watches are tracked until it is dropped.
-pub struct WatchedStream {
+pub struct TrackedStream {
     clients: EarlyProgress,
     remote: SocketAddr,
     stream: StreamControl,
 }
 
-impl WatchedStream {
+impl TrackedStream {
     /// Tracks a `progress_notify` watch whose range starts at `key`.
     pub fn add(&self, key: &Bytes) {
         if key.len() > KEY_BYTES_MAX {
@@ -69,20 +69,21 @@ impl WatchedStream {
         let mut clients = self.clients.0.write();
         let watches = clients.entry(self.remote).or_default();
         // A client may watch the same key repeatedly on one stream.
-        let is_known = |watch: &TrackedWatch| watch.key == *key && watch.stream.is(&self.stream);
+        let is_known =
+            |watch: &TrackedWatch| watch.key == *key && watch.stream.same_stream(&self.stream);
         if watches.len() < WATCHES_MAX && !watches.iter().any(is_known) {
             watches.push(TrackedWatch { key: key.clone(), stream: self.stream.clone() });
         }
     }
 }
 
-impl Drop for WatchedStream {
+impl Drop for TrackedStream {
     fn drop(&mut self) {
         let mut clients = self.clients.0.write();
         let Some(watches) = clients.get_mut(&self.remote) else {
             return;
         };
-        watches.retain(|watched| !watched.stream.is(&self.stream));
+        watches.retain(|watched| !watched.stream.same_stream(&self.stream));
         if watches.is_empty() {
             clients.remove(&self.remote);
         }

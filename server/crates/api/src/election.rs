@@ -24,7 +24,7 @@ fn not_leader() -> Status {
     concurrency::plain_error("election: not leader")
 }
 
-/// A transaction that deletes the candidate's key if it is still the same candidacy.
+/// A transaction that deletes the candidate's key unless the key has been recreated since `create_revision`.
 fn resignation(key: &Bytes, create_revision: i64) -> TxnRequest {
     TxnRequest {
         compare: vec![concurrency::created_at(key, create_revision)],
@@ -91,7 +91,7 @@ async fn run_campaign(
     })
 }
 
-/// Streams the leader after each change. Ends without an error wherever etcd's observer does.
+/// Streams the leader after each change. As in etcd, a failed read or watch ends the stream without an error.
 fn leaders(session: Session, prefix: Bytes) -> impl Stream<Item = LeaderResponse> + Send {
     let first = concurrency::first_by_creation(&prefix, range_request::SortOrder::Ascend);
     async_stream::stream! {
@@ -99,18 +99,18 @@ fn leaders(session: Session, prefix: Bytes) -> impl Stream<Item = LeaderResponse
             let Ok(range) = session.range(first.clone()).await else { return };
             let leader = match range.kvs.first() {
                 Some(pair) => Some((range.header, pair.clone())),
-                None => first_put(&session, &prefix, range.header.as_ref()).await,
+                None => first_candidate(&session, &prefix, range.header.as_ref()).await,
             };
             let Some((header, pair)) = leader else { return };
             let Ok(key) = concurrency::decode(&pair).map(|pair| pair.key) else { return };
             let revision = header.as_ref().map_or(0, |header| header.revision);
             yield LeaderResponse { header, kv: Some(pair) };
             let mut watch = session.watch(key, Bytes::new(), revision + 1).await;
-            'leads: loop {
+            'leadership: loop {
                 let Ok(Some(response)) = watch.next().await else { return };
                 for event in response.events {
                     if event.r#type == EventType::Delete as i32 {
-                        break 'leads;
+                        break 'leadership;
                     }
                     yield LeaderResponse { header: response.header, kv: event.kv };
                 }
@@ -120,7 +120,7 @@ fn leaders(session: Session, prefix: Bytes) -> impl Stream<Item = LeaderResponse
 }
 
 /// Waits for the first candidate of an election that has none.
-async fn first_put(
+async fn first_candidate(
     session: &Session,
     prefix: &Bytes,
     read_header: Option<&ResponseHeader>,

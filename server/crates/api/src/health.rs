@@ -1,7 +1,6 @@
 //! The gRPC health service. As in etcd, it only knows the service name `""`.
 //!
-//! It returns SERVING while the process is running. Learners reject it, as in etcd, so health-checking clients go to
-//! the voters.
+//! Voters always report SERVING. As in etcd, learners reject health checks, so that clients connect to voters.
 
 use std::collections::HashMap;
 

@@ -35,11 +35,11 @@ const FIRST_CHUNK_KEYS: usize = 10;
 const INLINE_KEYS_MAX: i64 = 1000;
 
 /// A learner serves serializable reads.
-pub fn on_learner(request: &RangeRequest) -> bool {
+pub fn serializable_on_learner(request: &RangeRequest) -> bool {
     request.serializable
 }
 
-/// Range.
+/// Handles `KV.Range`.
 ///
 /// # Errors
 /// `InvalidArgument` for an empty key or invalid sort option, `OutOfRange` for a compacted or future revision,
@@ -48,7 +48,7 @@ pub async fn range(call: &Call, request: RangeRequest) -> Result<RangeResponse, 
     validate::range(&request)?;
     let started = Instant::now();
     let attributes = range_attributes(&request);
-    let handler = pin!(range_checked(call, request, started));
+    let handler = pin!(serve_range(call, request, started));
     let result = traces::in_span("range", attributes, handler).await;
     METRICS.request_duration.observe(
         RequestKind::Range,
@@ -58,7 +58,7 @@ pub async fn range(call: &Call, request: RangeRequest) -> Result<RangeResponse, 
     Ok(result?)
 }
 
-async fn range_checked(
+async fn serve_range(
     call: &Call,
     request: RangeRequest,
     started: Instant,
@@ -84,7 +84,7 @@ async fn range_checked(
     Ok(response)
 }
 
-/// Waits for the read index if the read is linearizable, and checks the client's permissions. Returns its identity.
+/// Waits for the read index if the read is linearizable, checks permissions, and returns the client's identity.
 async fn prepare_range(
     keyspace: &Keyspace,
     credentials: &Credentials,
@@ -103,7 +103,7 @@ async fn prepare_range(
 
 async fn read(call: &Call, request: &RangeRequest) -> Result<RangeResponse, RequestError> {
     let keyspace = call.keyspace();
-    if is_small(request) {
+    if is_bounded(request) {
         return read_inline(keyspace, request).await;
     }
     if let Some(budget) = keyspace.list_budget()
@@ -151,7 +151,6 @@ async fn read_inline(
     .await
 }
 
-/// The number of keys in a range.
 async fn count_keys(
     keyspace: &Arc<Keyspace>,
     key: Bytes,
@@ -161,7 +160,7 @@ async fn count_keys(
     Ok(u64::try_from(read_inline(keyspace, &request).await?.count).unwrap_or(0))
 }
 
-/// Waits until the list budget has room for these ranges.
+/// Reserves memory for the responses to these ranges, waiting until enough of the list budget is free.
 async fn reserve_lists<'a>(
     call: &Call,
     budget: &ListBudget,
@@ -170,7 +169,7 @@ async fn reserve_lists<'a>(
     let keyspace = call.keyspace();
     let mut keys = 0_u64;
     for range in ranges {
-        if is_small(range) {
+        if is_bounded(range) {
             continue;
         }
         let count = count_keys(keyspace, range.key.clone(), range.range_end.clone()).await?;
@@ -181,8 +180,8 @@ async fn reserve_lists<'a>(
     let total_keys = count_keys(keyspace, everything.clone(), everything).await?;
     let size = keyspace.space().used_bytes();
     let bytes_per_key = size.checked_div(total_keys).unwrap_or(0);
-    let limit = keyspace.replication().request_timeout();
-    match tokio::time::timeout(limit, budget.reserve(keys, bytes_per_key)).await {
+    let timeout = keyspace.replication().request_timeout();
+    match tokio::time::timeout(timeout, budget.reserve(keys, bytes_per_key)).await {
         Ok(reservation) => {
             *call.list_reservation.lock() = reservation;
             Ok(())
@@ -191,7 +190,7 @@ async fn reserve_lists<'a>(
     }
 }
 
-/// Put.
+/// Handles `KV.Put`.
 ///
 /// # Errors
 /// `InvalidArgument` for an empty key or an oversized request, `NotFound` for an unknown lease, `ResourceExhausted`
@@ -200,7 +199,7 @@ pub async fn put(call: &Call, request: PutRequest) -> Result<PutResponse, Status
     let keyspace = call.keyspace();
     keyspace.check_quota(quota::put_cost(&request)).await?;
     validate::put(&request)?;
-    let key = traces::is_on().then(|| traces::text(&request.key));
+    let key = traces::is_enabled().then(|| traces::text(&request.key));
     let attributes = || vec![KeyValue::new("key", key.unwrap_or_default())];
     let proposal = pin!(keyspace.propose(request, &call.credentials));
     let mut response = traces::in_span("put", attributes, proposal).await?;
@@ -214,7 +213,7 @@ pub async fn delete_range(
 ) -> Result<DeleteRangeResponse, Status> {
     let keyspace = call.keyspace();
     validate::delete_range(&request)?;
-    let range = traces::is_on().then(|| {
+    let range = traces::is_enabled().then(|| {
         vec![
             KeyValue::new("range_begin", traces::text(&request.key)),
             KeyValue::new("range_end", traces::text(&request.range_end)),
@@ -227,7 +226,7 @@ pub async fn delete_range(
     Ok(response)
 }
 
-/// Txn.
+/// Handles `KV.Txn`.
 ///
 /// # Errors
 /// `InvalidArgument` for duplicate keys or too many operations, or any error of the operations it contains. After
@@ -236,7 +235,7 @@ pub async fn txn(call: &Call, request: TxnRequest) -> Result<TxnResponse, Status
     let keyspace = call.keyspace();
     keyspace.check_quota(quota::txn_cost(&request)).await?;
     validate::txn(&request, keyspace.txn_operations_max())?;
-    let attributes = traces::is_on().then(|| txn_attributes(&request));
+    let attributes = traces::is_enabled().then(|| txn_attributes(&request));
     let attributes = || attributes.unwrap_or_default();
     let mut response = if validate::is_read_only(&request) {
         let handler = pin!(read_only_txn(call, request));
@@ -270,7 +269,7 @@ async fn read_only_txn(call: &Call, request: TxnRequest) -> Result<TxnResponse, 
     }
     let request = Arc::new(request);
     let read_started = Instant::now();
-    let inline = is_small_txn(&request).then(|| reader.try_read_only_txn(&request));
+    let inline = is_bounded_txn(&request).then(|| reader.try_read_only_txn(&request));
     let result = if let Some(result) = inline.and_then(Result::transpose) {
         result.map_err(RequestError::from)
     } else {
@@ -291,7 +290,7 @@ async fn read_only_txn(call: &Call, request: TxnRequest) -> Result<TxnResponse, 
     Ok(response)
 }
 
-/// Checks the client's permissions for a read-only transaction. Returns its identity.
+/// Checks permissions for a read-only transaction and returns the client's identity.
 async fn authorize_txn(
     call: &Call,
     request: &TxnRequest,
@@ -349,7 +348,7 @@ fn ranges_of(request: &TxnRequest) -> impl Iterator<Item = &RangeRequest> {
 
 /// The attributes of etcd's range span. Only built while tracing is enabled.
 fn range_attributes(request: &RangeRequest) -> impl FnOnce() -> Vec<KeyValue> + use<> {
-    let attributes = traces::is_on().then(|| {
+    let attributes = traces::is_enabled().then(|| {
         vec![
             KeyValue::new("range_begin", traces::text(&request.key)),
             KeyValue::new("range_end", traces::text(&request.range_end)),
@@ -393,7 +392,7 @@ fn txn_attributes(request: &TxnRequest) -> Vec<KeyValue> {
     ]
 }
 
-/// Records the duration of a range read. As in etcd, each chunk of a stream counts as one.
+/// Records the duration of a range read. As in etcd, each chunk of a stream counts as one read.
 fn observe_range(started: Instant, success: bool) {
     METRICS.range_duration[usize::from(success)].observe(started.elapsed().as_secs_f64());
 }
@@ -408,7 +407,7 @@ async fn blocking<T: Send + 'static>(
     }
 }
 
-fn is_small(request: &RangeRequest) -> bool {
+fn is_bounded(request: &RangeRequest) -> bool {
     request.range_end.is_empty()
         || (request.count_only && request.revision <= 0)
         || (request.limit > 0
@@ -420,14 +419,13 @@ fn is_small(request: &RangeRequest) -> bool {
             && request.max_create_revision == 0)
 }
 
-/// Like [`is_small`], for a read-only transaction.
-fn is_small_txn(request: &TxnRequest) -> bool {
+fn is_bounded_txn(request: &TxnRequest) -> bool {
     let keys = |range: &RangeRequest| {
         if range.range_end.is_empty() || range.count_only { 1 } else { range.limit }
     };
     let mut compares = request.compare.iter();
     compares.all(|compare| compare.range_end.is_empty())
-        && ranges_of(request).all(is_small)
+        && ranges_of(request).all(is_bounded)
         && ranges_of(request).map(keys).sum::<i64>() <= INLINE_KEYS_MAX
 }
 
@@ -442,8 +440,7 @@ fn recheck_auth_at_end(
     chunks.chain(end)
 }
 
-/// The number of keys in the first chunk. etcd uses the smaller of its own limit and the client's, and treats a
-/// negative one as unlimited, so everything then comes in one chunk.
+/// The number of keys in the first chunk. As in etcd, a negative limit returns the whole range in one chunk.
 fn first_chunk_keys(request: &RangeRequest) -> usize {
     if request.limit < 0 { usize::MAX } else { FIRST_CHUNK_KEYS }
 }

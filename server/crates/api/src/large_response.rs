@@ -1,6 +1,6 @@
-//! Encodes large lists piece by piece, as the client reads them.
+//! Encodes large range responses in chunks, as the client reads them.
 //!
-//! Encoding one at once would double its memory, and block the other clients of its thread during the copy.
+//! Encoding such a response in one piece would double its memory use and block the runtime thread during the copy.
 
 use std::any::Any;
 use std::iter;
@@ -13,13 +13,13 @@ use metastore_grpc::{ResponseBody, call};
 use metastore_proto::etcdserverpb::RangeResponse;
 use prost::{Message, encoding};
 
-/// Smaller responses are encoded at once.
+/// Smaller responses are encoded in one piece.
 const LARGE_BYTES: usize = 256 << 10;
-const PIECE_BYTES: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 /// The field number of `RangeResponse.kvs`.
 const KVS_TAG: u32 = 2;
 
-/// The response to a successful call, whose message has this `length`. Holds `guard` until the client has read it.
+/// Builds a success response. `length` is the encoded size of `message`. `guard` is held until the response is sent.
 pub(crate) fn success(
     mut message: impl Message + 'static,
     length: usize,
@@ -29,19 +29,19 @@ pub(crate) fn success(
     if length >= LARGE_BYTES
         && let Some(list) = (&mut message as &mut dyn Any).downcast_mut::<RangeResponse>()
     {
-        return call::with_body(ResponseBody::of_pieces(
-            pieces(std::mem::take(list), length),
+        return call::with_body(ResponseBody::from_chunks(
+            chunks(std::mem::take(list), length),
             guard,
         ));
     }
     let response = call::success(frame::encode_with_length(&message, length));
     match guard {
         None => response,
-        guard => response.map(|body| body.holding(guard)),
+        guard => response.map(|body| body.with_guard(guard)),
     }
 }
 
-fn pieces(list: RangeResponse, length: usize) -> impl Iterator<Item = Bytes> {
+fn chunks(list: RangeResponse, length: usize) -> impl Iterator<Item = Bytes> {
     let RangeResponse { header, kvs, more, count } = list;
     let mut head = BytesMut::with_capacity(PREFIX_BYTES);
     frame::put_prefix(PLAIN, length, &mut head);
@@ -49,11 +49,11 @@ fn pieces(list: RangeResponse, length: usize) -> impl Iterator<Item = Bytes> {
     let mut pairs = kvs.into_iter().peekable();
     let middle = iter::from_fn(move || {
         let bytes = |pair: &_| encoding::message::encoded_len(KVS_TAG, pair);
-        let mut piece = Vec::with_capacity(PIECE_BYTES.max(bytes(pairs.peek()?)));
-        while let Some(pair) = pairs.next_if(|pair| piece.len() + bytes(pair) <= piece.capacity()) {
-            encoding::message::encode(KVS_TAG, &pair, &mut piece);
+        let mut chunk = Vec::with_capacity(CHUNK_BYTES.max(bytes(pairs.peek()?)));
+        while let Some(pair) = pairs.next_if(|pair| chunk.len() + bytes(pair) <= chunk.capacity()) {
+            encoding::message::encode(KVS_TAG, &pair, &mut chunk);
         }
-        Some(piece.into())
+        Some(chunk.into())
     });
     let tail = RangeResponse { more, count, ..RangeResponse::default() }.encode_to_vec();
     iter::once(head.freeze()).chain(middle).chain([tail.into()])
@@ -67,16 +67,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_pieces_are_small_and_add_up_to_the_plain_encoding() {
-        let sizes = iter::repeat_n(1000, 500).chain([PIECE_BYTES, 0, 1]);
+    fn chunks_are_small_and_concatenate_to_the_full_encoding() {
+        let sizes = iter::repeat_n(1000, 500).chain([CHUNK_BYTES, 0, 1]);
         let list = RangeResponse {
             header: Some(ResponseHeader { revision: 7, ..ResponseHeader::default() }),
             kvs: sizes.map(|bytes| EncodedKeyValue(vec![1; bytes].into())).collect(),
             more: true,
             count: 900,
         };
-        let pieces: Vec<Bytes> = pieces(list.clone(), list.encoded_len()).collect();
-        assert!(pieces.iter().all(|piece| piece.len() < PIECE_BYTES + 10));
-        assert!(pieces.concat() == frame::encode(&list));
+        let chunks: Vec<Bytes> = chunks(list.clone(), list.encoded_len()).collect();
+        assert!(chunks.iter().all(|chunk| chunk.len() < CHUNK_BYTES + 10));
+        assert!(chunks.concat() == frame::encode(&list));
     }
 }

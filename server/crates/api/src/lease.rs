@@ -24,9 +24,9 @@ use tonic::{Status, Streaming};
 use tower::service_fn;
 
 use crate::Services;
-use crate::admission::{AllowedClients, Call, StreamCall, hold, reserve_stream};
+use crate::admission::{AllowedClients, Call, StreamCall, reserve_stream, with_reservation};
 
-/// As in etcd, a full store is reported before a missing permission.
+/// As in etcd, an exceeded quota is reported before a missing permission.
 pub async fn grant(
     call: &Call,
     mut request: LeaseGrantRequest,
@@ -67,7 +67,7 @@ pub async fn time_to_live(
     let keyspace = call.keyspace();
     let mut response = keyspace.lease_time_to_live(&request).await?;
     if request.keys {
-        // Check the keys in the response itself, since they may have been attached just now.
+        // Check the keys in the response itself, since the lease's keys may change concurrently.
         keyspace.check_leases_read(&[request.id], &response, &call.credentials).await?;
     }
     keyspace.complete_header(&mut response.header);
@@ -112,7 +112,7 @@ pub async fn keep_alive(
             .await
     })
     .await;
-    hold(response, reservation)
+    with_reservation(response, reservation)
 }
 
 fn renewals(
@@ -154,8 +154,7 @@ async fn renew(
     call: &StreamCall,
     request: LeaseKeepAliveRequest,
 ) -> Result<LeaseKeepAliveResponse, Status> {
-    // Take the header before renewing: its revision must not be later than one at which the lease might already be
-    // gone.
+    // Build the header before renewing, so that its revision cannot be later than a revocation of the lease.
     let header = call.keyspace().header();
     let ttl = call.keyspace().renew_lease(LeaseId(request.id), &call.credentials).await?;
     Ok(LeaseKeepAliveResponse { header: Some(header), id: request.id, ttl })

@@ -6,7 +6,7 @@
 //! lock, …  ───┘   (the table)   └─ cluster, maintenance              ─► member
 //! ```
 //!
-//! Each row of `methods` names the checks that a call must pass and its handler. Handlers are stateless: they validate
+//! Each row of `methods` lists an RPC's admission checks and handler. Handlers are stateless: they validate
 //! in the same order as etcd and then call the keyspace or the member.
 
 mod admission;

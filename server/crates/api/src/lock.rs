@@ -33,12 +33,12 @@ async fn acquire(session: &Session, name: &[u8], lease: i64) -> Result<LockRespo
     let header = if is_owner {
         queued.header
     } else {
-        wait_for_turn(session, &prefix, &key, create_revision).await?
+        wait_for_lock(session, &prefix, &key, create_revision).await?
     };
     Ok(LockResponse { header, key })
 }
 
-async fn wait_for_turn(
+async fn wait_for_lock(
     session: &Session,
     prefix: &Bytes,
     key: &Bytes,

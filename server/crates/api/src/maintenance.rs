@@ -7,7 +7,6 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use metastore_keyspace::auth::Credentials;
 use metastore_member::scrub::ScrubRate;
-use metastore_proto::RequestError;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::alarm_request::AlarmAction;
 use metastore_proto::etcdserverpb::{
@@ -16,13 +15,14 @@ use metastore_proto::etcdserverpb::{
     MoveLeaderResponse, SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
 };
 use metastore_proto::v1::{ScrubRequest, ScrubResponse};
+use metastore_proto::{MemberId, RequestError};
 use metastore_telemetry::log::Level;
 use metastore_telemetry::metrics::METRICS;
 use metastore_telemetry::recent::event;
 use tonic::Status;
 
 use crate::admission::{Call, StreamCall};
-use crate::snapshot::messages_of;
+use crate::snapshot::snapshot_stream;
 
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, RequestError> + Send + 'static,
@@ -37,7 +37,7 @@ pub async fn alarm(call: &Call, request: AlarmRequest) -> Result<AlarmResponse, 
     let keyspace = call.keyspace();
     let alarms = if request.action() == AlarmAction::Get {
         keyspace.check_identified(&call.credentials).await?;
-        keyspace.handle_alarm(request).await?
+        keyspace.list_alarms(request).await?
     } else {
         keyspace.check_admin(&call.credentials).await?;
         keyspace.propose(request, &Credentials::None).await?
@@ -52,22 +52,23 @@ pub async fn alarm(call: &Call, request: AlarmRequest) -> Result<AlarmResponse, 
 }
 
 pub async fn status(call: &Call, request: StatusRequest) -> Result<StatusResponse, Status> {
-    Ok(call.member().status_of(request.member).await?)
+    Ok(call.member().status_of(MemberId(request.member)).await?)
 }
 
 pub async fn defragment(
     call: &Call,
     request: DefragmentRequest,
 ) -> Result<DefragmentResponse, Status> {
-    // Spawned so that it continues if the client disconnects.
+    // Spawned so that defragmentation continues if the client disconnects.
     let member = Arc::clone(call.member());
-    let work = tokio::spawn(async move { member.defragment_member(request.member).await });
+    let work =
+        tokio::spawn(async move { member.defragment_member(MemberId(request.member)).await });
     let outcome = work.await.unwrap_or(Err(EtcdError::Stopped.into()));
     if let Err(error) = outcome {
         tracing::warn!(%error, "failed to defragment");
         return Err(error.into());
     }
-    // etcd leaves the header out here.
+    // etcd omits the header in this response.
     Ok(DefragmentResponse { header: None })
 }
 
@@ -109,16 +110,16 @@ pub async fn snapshot(
     let id = call.member().replication.member_id;
     event(Level::Info, format!("A client is downloading a snapshot from {id:x}"));
     let engine = call.keyspace().reader().engine();
-    let version = call.member().directory.current().snapshot_storage_version();
-    Ok(messages_of(engine, version).boxed())
+    let version = call.member().member_list.current().snapshot_storage_version();
+    Ok(snapshot_stream(engine, version).boxed())
 }
 
 pub async fn move_leader(
     call: &Call,
     MoveLeaderRequest { target_id, member }: MoveLeaderRequest,
 ) -> Result<MoveLeaderResponse, Status> {
-    call.member().move_leader_from(member, target_id).await?;
-    // etcd leaves the header out here.
+    call.member().move_leader_from(MemberId(member), MemberId(target_id)).await?;
+    // etcd omits the header in this response.
     Ok(MoveLeaderResponse { header: None })
 }
 

@@ -7,7 +7,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::{Request, Response};
 use metastore_grpc::connection::ClientAddress;
-use metastore_grpc::in_process::Callee;
+use metastore_grpc::in_process::LocalService;
 use metastore_grpc::{RequestBody, ResponseBody, Rpc, call, rpc};
 
 use crate::admission::{AllowedClients, Call, any_member, serve_stream, voters_only};
@@ -18,7 +18,6 @@ use crate::{
 
 type ResponseFuture = BoxFuture<'static, Response<ResponseBody>>;
 
-/// A row of the table.
 struct Method {
     rpc: &'static Rpc,
     serve: fn(Services, Request<RequestBody>, Option<SocketAddr>) -> ResponseFuture,
@@ -34,9 +33,9 @@ macro_rules! methods {
     (unary $rpc:ident $learner:path, $clients:ident => $handler:path) => {
         |services, request, remote| {
             async move {
-                let begun = Call::begin(services, &rpc::$rpc, request, remote, $learner, AllowedClients::$clients);
-                let (call, request) = match begun.await {
-                    Ok(begun) => begun,
+                let admitted = Call::begin(services, &rpc::$rpc, request, remote, $learner, AllowedClients::$clients);
+                let (call, request) = match admitted.await {
+                    Ok(admitted) => admitted,
                     Err(rejection) => return *rejection,
                 };
                 let result = call.run(pin!($handler(&call, request))).await;
@@ -58,7 +57,7 @@ macro_rules! methods {
 // Columns: call kind, RPC, learner policy, allowed clients, handler. A `custom` handler does its own admission. The
 // table is searched linearly, so the hottest RPCs come first.
 methods! {
-    unary RANGE key_value::on_learner, All => key_value::range;
+    unary RANGE key_value::serializable_on_learner, All => key_value::range;
     unary PUT voters_only, All => key_value::put;
     unary TXN voters_only, All => key_value::txn;
     unary DELETE_RANGE voters_only, All => key_value::delete_range;
@@ -138,7 +137,7 @@ impl Services {
     }
 }
 
-impl Callee for Services {
+impl LocalService for Services {
     fn handle(&self, request: Request<RequestBody>) -> ResponseFuture {
         let remote = request.extensions().get::<ClientAddress>();
         let remote = remote.map(|address| address.0);

@@ -15,11 +15,10 @@ use tonic::Status;
 use crate::admission::Call;
 
 /// The default limit for the write pause.
-const PAUSE_MAX: Duration = Duration::from_secs(2);
+const DEFAULT_PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// Timeout for getting the source's revision. Clients wait 2 s for the status.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The error of a member that has no source configured.
 const NO_SOURCE: &str =
     "there is no cluster to mirror: this member was started without --mirror-endpoints";
 
@@ -77,7 +76,7 @@ pub async fn cutover(call: &Call, request: CutoverRequest) -> Result<CutoverResp
         accepts_direct_writers: request.accept_direct_writers,
     };
     let mirror = mirror(call)?;
-    let result = run(async move { mirror.cutover(options).await }).await?;
+    let result = run_detached(async move { mirror.cutover(options).await }).await?;
     Ok(CutoverResponse {
         header: Some(call.keyspace().header()),
         last_revision: result.last_revision,
@@ -88,7 +87,7 @@ pub async fn cutover(call: &Call, request: CutoverRequest) -> Result<CutoverResp
 pub async fn rollback(call: &Call, request: RollbackRequest) -> Result<RollbackResponse, Status> {
     let pause_max = pause_max(request.pause_max_milliseconds);
     let mirror = mirror(call)?;
-    let result = run(async move { mirror.rollback(pause_max).await }).await?;
+    let result = run_detached(async move { mirror.rollback(pause_max).await }).await?;
     Ok(RollbackResponse {
         header: Some(call.keyspace().header()),
         last_revision: result.last_revision,
@@ -102,7 +101,7 @@ fn mirror(call: &Call) -> Result<Arc<Mirror>, Status> {
 
 fn pause_max(milliseconds: u64) -> Duration {
     match milliseconds {
-        0 => PAUSE_MAX,
+        0 => DEFAULT_PAUSE_MAX,
         milliseconds => Duration::from_millis(milliseconds),
     }
 }
@@ -111,11 +110,11 @@ fn microseconds(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// Runs the change in its own task, so that a client disconnecting cannot leave writes paused.
-async fn run(
-    change: impl Future<Output = Result<CutoverResult, CutoverError>> + Send + 'static,
+/// Runs a cutover or rollback in its own task, so that a client disconnecting cannot leave writes paused.
+async fn run_detached(
+    operation: impl Future<Output = Result<CutoverResult, CutoverError>> + Send + 'static,
 ) -> Result<CutoverResult, Status> {
-    let outcome = tokio::spawn(change).await;
+    let outcome = tokio::spawn(operation).await;
     let outcome = outcome.map_err(|error| Status::internal(error.to_string()))?;
     outcome.map_err(|error| match error {
         CutoverError::NotLeader | CutoverError::Rejected(_) => {

@@ -57,7 +57,7 @@ impl Services {
         self.0.mirror.as_ref()
     }
 
-    /// `None`: progress is only sent when clients ask for it.
+    /// Returns `None` unless `--enable-early-watch-progress` is on.
     pub(crate) fn early_progress(&self) -> Option<&EarlyProgress> {
         self.0.early_progress.as_ref()
     }

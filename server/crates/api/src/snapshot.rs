@@ -22,17 +22,17 @@ const QUEUED_MESSAGES_MAX: usize = 8;
 
 /// Streams a snapshot of the engine's current state, labelled with this storage version. Dropping the stream cancels
 /// the export.
-pub fn messages_of(
+pub fn snapshot_stream(
     engine: SharedEngine,
     storage_version: String,
 ) -> impl Stream<Item = Result<SnapshotResponse, Status>> {
     let (messages, stream) = mpsc::channel(QUEUED_MESSAGES_MAX);
-    // An export is as slow as its client, so it must not occupy a thread that serves other clients.
+    // A slow client blocks the export, so it must not run on a runtime thread.
     tokio::task::spawn_blocking(move || {
         let mut sender = Sender::new(messages, storage_version);
         match export(&engine, &mut sender) {
             Ok(()) => sender.end(),
-            Err(error) if error.is_abandoned() => {
+            Err(error) if error.is_disconnected() => {
                 tracing::info!("the client disconnected before the database snapshot was complete");
             }
             Err(error) => sender.fail(&error.to_string()),
@@ -41,7 +41,7 @@ pub fn messages_of(
     ReceiverStream::new(stream)
 }
 
-/// Splits the file into messages.
+/// Splits the exported database file into `SnapshotResponse` messages.
 struct Sender {
     messages: mpsc::Sender<Result<SnapshotResponse, Status>>,
     chunk: Vec<u8>,

@@ -31,20 +31,19 @@ use tonic::{Code, Status, Streaming};
 
 use crate::Services;
 use crate::admission::{AllowedClients, StreamCall};
-use crate::early_progress::WatchedStream;
+use crate::early_progress::TrackedStream;
 
-/// Bytes of responses that go into one HTTP/2 data frame before the connection may send it.
+/// Queued responses are coalesced into one data frame until it reaches this size.
 const FRAME_BYTES_MAX: usize = 256 * 1024;
 
-/// Minimum interval between frames for a client that asked for batching. One write per event would add about 5% to a
-/// put.
+/// Minimum interval between frames of a batched stream. A socket write per event would make puts about 5% costlier.
 const BATCH_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The cancel reason for a watch over the client's limit, formatted like a Go status.
+/// The cancel reason for a watch over the client's limit, formatted like a grpc-go status error.
 const TOO_MANY_WATCHES: &str =
     "rpc error: code = ResourceExhausted desc = etcdserver: too many requests";
 
-/// Watch: a stream of requests and of events.
+/// Handles a bidirectional `Watch.Watch` stream.
 pub async fn serve(
     services: Services,
     request: Request<RequestBody>,
@@ -77,20 +76,20 @@ pub async fn serve(
     let hub = call.keyspace().hub();
     let outputs = if is_batched { hub.open_batched_stream() } else { hub.open_stream() };
     let early_progress = call.services.early_progress();
-    let watched = early_progress
+    let tracked = early_progress
         .zip(remote)
         .map(|(progress, remote)| progress.stream(remote, outputs.control()));
     let decoder = SmallBufferCodec::<WatchResponse, WatchRequest>::default().decoder();
     let requests = Streaming::new_request(decoder, body, None, Some(bytes_max));
     let body = WatchBody {
         outputs,
-        watched,
+        tracked,
         interrupted: call.interrupted(),
         keyspace: Arc::clone(call.keyspace()),
         credentials: call.credentials,
-        permission: None,
+        authorization: None,
         requests: Some(requests),
-        end: End::Open,
+        state: StreamState::Open,
         counted,
         reservations,
         batch_delay: is_batched.then(|| Box::pin(sleep(Duration::ZERO))),
@@ -98,22 +97,21 @@ pub async fn serve(
     call::with_body(ResponseBody::streaming(body))
 }
 
-/// One watch stream.
 struct WatchBody {
     keyspace: Arc<Keyspace>,
     requests: Option<Streaming<WatchRequest>>,
     credentials: Credentials,
     /// The create request that is being authorized. Later requests wait for it.
-    permission: Option<BoxFuture<'static, PermissionCheck>>,
+    authorization: Option<BoxFuture<'static, PermissionCheck>>,
     outputs: metastore_watch::Stream,
-    /// `None`: progress is only sent when the client asks for it.
-    watched: Option<WatchedStream>,
+    /// Set if this stream gets early progress notifications.
+    tracked: Option<TrackedStream>,
     interrupted: BoxFuture<'static, EtcdError>,
-    end: End,
+    state: StreamState,
     counted: CountedCall,
-    /// `None`: the client has no limits.
+    /// `None` if the client has no limits.
     reservations: Option<Reservations>,
-    /// Responses stay queued until this fires. `None`: the client did not ask for batching.
+    /// Responses stay queued until this fires. `None` if the client did not ask for batching.
     batch_delay: Option<Pin<Box<Sleep>>>,
 }
 
@@ -124,9 +122,9 @@ struct Reservations {
 }
 
 impl Reservations {
-    /// Releases the reservation of a cancelled or rejected watch. Watches rejected for the limit or for a negative
-    /// start revision never had one.
-    fn adjust(&mut self, output: &WatchOutput) {
+    /// Releases the reservation of a cancelled or rejected watch. Nothing was reserved for a watch that exceeded the
+    /// limit or had a negative start revision.
+    fn release_if_canceled(&mut self, output: &WatchOutput) {
         let never_reserved = output.created
             && (output.cancel_reason == TOO_MANY_WATCHES
                 || output.cancel_reason == EtcdError::Compacted.text());
@@ -139,14 +137,14 @@ impl Reservations {
 /// A create request and the result of authorizing it.
 type PermissionCheck = (WatchCreateRequest, Result<(), EtcdError>);
 
-enum End {
+enum StreamState {
     Open,
     Failed(Status),
-    Sent,
+    Closed,
 }
 
 impl WatchBody {
-    fn accept(&mut self, request: WatchRequest) {
+    fn handle_request(&mut self, request: WatchRequest) {
         self.counted.received(1, request.encoded_len());
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => self.create(create),
@@ -171,7 +169,7 @@ impl WatchBody {
         }
         let keyspace = Arc::clone(&self.keyspace);
         let credentials = self.credentials.clone();
-        self.permission = Some(Box::pin(async move {
+        self.authorization = Some(Box::pin(async move {
             let permitted = keyspace
                 .authorize(&credentials, |state, identity| {
                     // An empty key means the start of the keyspace.
@@ -189,22 +187,22 @@ impl WatchBody {
     /// Creates a watch that has passed all checks.
     fn start(&mut self, create: &WatchCreateRequest) {
         if create.progress_notify
-            && let Some(watched) = &self.watched
+            && let Some(tracked) = &self.tracked
         {
-            watched.add(&create.key);
+            tracked.add(&create.key);
         }
         self.outputs.create(create);
     }
 
     /// Polls the pending authorization, if any. Returns false while it is still pending.
-    fn poll_permission(&mut self, context: &mut Context<'_>) -> bool {
-        let Some(permission) = &mut self.permission else {
+    fn poll_authorization(&mut self, context: &mut Context<'_>) -> bool {
+        let Some(authorization) = &mut self.authorization else {
             return true;
         };
-        let Poll::Ready((create, permitted)) = permission.poll_unpin(context) else {
+        let Poll::Ready((create, permitted)) = authorization.poll_unpin(context) else {
             return false;
         };
-        self.permission = None;
+        self.authorization = None;
         match permitted {
             Ok(()) => self.start(&create),
             Err(error) => self.outputs.reject(&create, cancel_reason(error)),
@@ -215,12 +213,12 @@ impl WatchBody {
     /// Processes the client's requests until none are ready.
     fn poll_requests(&mut self, context: &mut Context<'_>) {
         // Backpressure: stop reading requests from a client that is not reading its responses.
-        while self.poll_permission(context)
+        while self.poll_authorization(context)
             && self.outputs.accepts_requests()
             && let Some(requests) = &mut self.requests
         {
             match requests.poll_next_unpin(context) {
-                Poll::Ready(Some(Ok(request))) => self.accept(request),
+                Poll::Ready(Some(Ok(request))) => self.handle_request(request),
                 Poll::Ready(Some(Err(status))) => {
                     self.requests = None;
                     let labels = ["receive", "watch"];
@@ -229,18 +227,18 @@ impl WatchBody {
                     if matches!(status.code(), Code::Unknown | Code::Unavailable) {
                         self.counted.end(Code::Cancelled);
                     }
-                    self.end = End::Failed(status);
+                    self.state = StreamState::Failed(status);
                 }
-                // The client closed its side; it still gets its events.
+                // The client half-closed the stream and still receives events.
                 Poll::Ready(None) => self.requests = None,
                 Poll::Pending => return,
             }
         }
     }
 
-    fn poll_end(&mut self, context: &mut Context<'_>) {
+    fn poll_interrupted(&mut self, context: &mut Context<'_>) {
         if let Poll::Ready(error) = self.interrupted.poll_unpin(context) {
-            self.end = End::Failed(error.into());
+            self.state = StreamState::Failed(error.into());
         }
     }
 
@@ -264,26 +262,26 @@ impl HttpBody for WatchBody {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let this = self.get_mut();
-        if matches!(this.end, End::Open) {
+        if matches!(this.state, StreamState::Open) {
             this.poll_requests(context);
-            this.poll_end(context);
+            this.poll_interrupted(context);
         }
-        if let (End::Open, Some(batch_delay)) = (&this.end, &mut this.batch_delay) {
+        if let (StreamState::Open, Some(batch_delay)) = (&this.state, &mut this.batch_delay) {
             ready!(batch_delay.poll_unpin(context));
         }
         let mut buffer = BytesMut::new();
         let mut events = 0;
         let started = Instant::now();
-        while matches!(this.end, End::Open) && buffer.len() < FRAME_BYTES_MAX {
+        while matches!(this.state, StreamState::Open) && buffer.len() < FRAME_BYTES_MAX {
             match this.outputs.poll_next(context) {
                 Poll::Ready(Some(output)) => {
                     if let Some(reservations) = &mut this.reservations {
-                        reservations.adjust(&output);
+                        reservations.release_if_canceled(&output);
                     }
                     this.encode(&output, &mut buffer);
                     events += output.event_count();
                 }
-                Poll::Ready(None) => this.end = End::Failed(EtcdError::Stopped.into()),
+                Poll::Ready(None) => this.state = StreamState::Failed(EtcdError::Stopped.into()),
                 Poll::Pending => break,
             }
         }
@@ -298,21 +296,21 @@ impl HttpBody for WatchBody {
             }
             return Poll::Ready(Some(Ok(Frame::data(buffer.freeze()))));
         }
-        match std::mem::replace(&mut this.end, End::Sent) {
-            End::Open => {
-                this.end = End::Open;
+        match std::mem::replace(&mut this.state, StreamState::Closed) {
+            StreamState::Open => {
+                this.state = StreamState::Open;
                 Poll::Pending
             }
-            End::Failed(status) => {
+            StreamState::Failed(status) => {
                 this.counted.end(status.code());
                 Poll::Ready(Some(Ok(Frame::trailers(trailers(&status)))))
             }
-            End::Sent => Poll::Ready(None),
+            StreamState::Closed => Poll::Ready(None),
         }
     }
 
     fn is_end_stream(&self) -> bool {
-        matches!(self.end, End::Sent)
+        matches!(self.state, StreamState::Closed)
     }
 }
 
@@ -328,7 +326,7 @@ fn observe_frame(elapsed: Duration, events: usize) {
     METRICS.watch_frame_per_event.observe(seconds / events as f64);
 }
 
-/// The cancel reason for an unauthorized watch, formatted like a Go status.
+/// The cancel reason for an unauthorized watch, formatted like a grpc-go status error.
 fn cancel_reason(error: EtcdError) -> String {
     let reported = match error {
         EtcdError::InvalidAuthToken | EtcdError::AuthOldRevision | EtcdError::UserEmpty => error,
@@ -337,7 +335,6 @@ fn cancel_reason(error: EtcdError) -> String {
     format!("rpc error: code = {:?} desc = {reported}", reported.code())
 }
 
-/// Encodes a status as trailers.
 fn trailers(status: &Status) -> HeaderMap {
     let mut headers = HeaderMap::with_capacity(2);
     if status.add_header(&mut headers).is_err() {

@@ -20,7 +20,7 @@ use metastore_proto::etcdserverpb::{
 use prost::Message;
 use tonic::Code;
 
-fn read(headers: &[(&'static str, &'static str)], common_name: Option<&str>) -> String {
+fn credentials_of(headers: &[(&'static str, &'static str)], common_name: Option<&str>) -> String {
     let mut map = HeaderMap::new();
     for (name, value) in headers {
         map.append(*name, HeaderValue::from_static(value));
@@ -30,7 +30,7 @@ fn read(headers: &[(&'static str, &'static str)], common_name: Option<&str>) -> 
         extensions.insert(PeerCertificate { common_name: Some(name.into()) });
     }
     match credentials(&map, &extensions) {
-        Credentials::None => "nothing".to_owned(),
+        Credentials::None => "none".to_owned(),
         Credentials::Token(token) => format!("token {}", token.to_str().unwrap()),
         Credentials::CommonName(name) => format!("name {name}"),
     }
@@ -38,18 +38,18 @@ fn read(headers: &[(&'static str, &'static str)], common_name: Option<&str>) -> 
 
 #[test]
 fn a_token_takes_precedence_over_a_certificate() {
-    assert_eq!(read(&[], None), "nothing");
-    assert_eq!(read(&[("token", "a.1")], None), "token a.1");
+    assert_eq!(credentials_of(&[], None), "none");
+    assert_eq!(credentials_of(&[("token", "a.1")], None), "token a.1");
     let both = [("authorization", "Bearer b.2"), ("token", "a.1")];
-    assert_eq!(read(&both, None), "token a.1");
-    assert_eq!(read(&both[..1], Some("alice")), "token Bearer b.2");
-    assert_eq!(read(&[], Some("alice")), "name alice");
+    assert_eq!(credentials_of(&both, None), "token a.1");
+    assert_eq!(credentials_of(&both[..1], Some("alice")), "token Bearer b.2");
+    assert_eq!(credentials_of(&[], Some("alice")), "name alice");
     let gateway = [("grpcgateway-accept", "*/*")];
-    assert_eq!(read(&gateway, Some("alice")), "nothing");
+    assert_eq!(credentials_of(&gateway, Some("alice")), "none");
 }
 
 #[test]
-fn waiters_have_the_keys_of_the_go_package() {
+fn waiter_keys_match_the_go_concurrency_package() {
     assert_eq!(waiter_key(b"name/", 0x694d_71dd), "name/694d71dd");
     assert_eq!(waiter_key(b"/", -1), "/-1");
     assert_eq!(waiter_key(b"n/", i64::MIN), "n/-8000000000000000");
@@ -87,7 +87,6 @@ fn every_rpc_has_exactly_one_handler() {
     assert_eq!(handled_paths().count(), rpc::ALL.len());
 }
 
-/// Decoding and validation must not panic on any input.
 #[test]
 fn mutated_messages_do_not_panic() {
     let key = || Bytes::from_static(b"key");
@@ -122,7 +121,7 @@ fn mutated_messages_do_not_panic() {
     let corpus =
         [range.encode_to_vec(), put.encode_to_vec(), delete.encode_to_vec(), txn.encode_to_vec()];
     let corpus: Vec<&[u8]> = corpus.iter().map(Vec::as_slice).collect();
-    let words: [&[u8]; 8] = [
+    let dictionary: [&[u8]; 8] = [
         b"\x0a\x00",
         b"\x12\xff\xff\xff\xff\x0f",
         b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01",
@@ -132,7 +131,7 @@ fn mutated_messages_do_not_panic() {
         b"\x0a\x05key\0x",
         b"\x22\x02\x0a\x00",
     ];
-    metastore_mutations::mutated(&corpus, &words, |message| {
+    metastore_mutations::mutated(&corpus, &dictionary, |message| {
         fuzzing::request_message(message);
     });
 }

@@ -53,12 +53,12 @@ impl Change {
     }
 }
 
-type Applied = Result<Change, EtcdError>;
+type ApplyResult = Result<Change, EtcdError>;
 
 impl AuthState {
     /// Applies a command that has passed [`AuthState::check_command`]. Returns `None` if it is not an auth command. A
     /// failed command changes nothing.
-    pub fn apply(&mut self, command: &Request) -> Option<Applied> {
+    pub fn apply(&mut self, command: &Request) -> Option<ApplyResult> {
         let applied = match command {
             Request::AuthEnable(_) => self.enable(),
             Request::AuthDisable(_) => Ok(self.disable()),
@@ -90,7 +90,7 @@ impl AuthState {
     }
 
     /// As in etcd, this does not advance the auth revision.
-    fn enable(&mut self) -> Applied {
+    fn enable(&mut self) -> ApplyResult {
         let mut change = Change::default();
         if self.enabled {
             return Ok(change);
@@ -116,7 +116,7 @@ impl AuthState {
     /// Applies [`Request::Authenticate`], which only issues a token.
     ///
     /// # Errors
-    /// `authentication is not enabled`, `authentication failed, invalid user ID or password`.
+    /// `AuthNotEnabled`, or `AuthFailed` if the user is unknown or has no password. Return the error to the client.
     pub fn authenticate(&self, request: &AuthenticateCommand) -> Result<Change, EtcdError> {
         if !self.enabled {
             return Err(EtcdError::AuthNotEnabled);
@@ -134,7 +134,7 @@ impl AuthState {
         }
     }
 
-    fn add_user(&mut self, request: &UserAddCommand) -> Applied {
+    fn add_user(&mut self, request: &UserAddCommand) -> ApplyResult {
         if request.name.is_empty() {
             return Err(EtcdError::UserEmpty);
         }
@@ -159,7 +159,7 @@ impl AuthState {
         Ok(change)
     }
 
-    fn delete_user(&mut self, request: &AuthUserDeleteRequest) -> Applied {
+    fn delete_user(&mut self, request: &AuthUserDeleteRequest) -> ApplyResult {
         if self.enabled && request.name == ROOT {
             return Err(EtcdError::InvalidAuthMgmt);
         }
@@ -174,7 +174,7 @@ impl AuthState {
         Ok(change)
     }
 
-    fn change_password(&mut self, request: &UserChangePasswordCommand) -> Applied {
+    fn change_password(&mut self, request: &UserChangePasswordCommand) -> ApplyResult {
         let user = self.user(&request.name).ok_or(EtcdError::UserNotFound)?;
         let mut record = user.record.clone();
         record.password =
@@ -192,7 +192,7 @@ impl AuthState {
         change
     }
 
-    fn grant_role(&mut self, request: &AuthUserGrantRoleRequest) -> Applied {
+    fn grant_role(&mut self, request: &AuthUserGrantRoleRequest) -> ApplyResult {
         let user = self.user(&request.user).ok_or(EtcdError::UserNotFound)?;
         // The role `root` need not exist.
         if request.role != ROOT && !self.roles.contains_key(&request.role) {
@@ -207,7 +207,7 @@ impl AuthState {
         Ok(self.replace_user(&request.user, record))
     }
 
-    fn revoke_role(&mut self, request: &AuthUserRevokeRoleRequest) -> Applied {
+    fn revoke_role(&mut self, request: &AuthUserRevokeRoleRequest) -> ApplyResult {
         if self.enabled && request.name == ROOT && request.role == ROOT {
             return Err(EtcdError::InvalidAuthMgmt);
         }
@@ -220,7 +220,7 @@ impl AuthState {
         Ok(self.replace_user(&request.name, record))
     }
 
-    fn add_role(&mut self, request: &AuthRoleAddRequest) -> Applied {
+    fn add_role(&mut self, request: &AuthRoleAddRequest) -> ApplyResult {
         if request.name.is_empty() {
             return Err(EtcdError::RoleEmpty);
         }
@@ -243,7 +243,7 @@ impl AuthState {
         change
     }
 
-    fn delete_role(&mut self, request: &AuthRoleDeleteRequest) -> Applied {
+    fn delete_role(&mut self, request: &AuthRoleDeleteRequest) -> ApplyResult {
         if self.enabled && request.role == ROOT {
             return Err(EtcdError::InvalidAuthMgmt);
         }
@@ -266,7 +266,7 @@ impl AuthState {
         Ok(change)
     }
 
-    fn grant_permission(&mut self, request: &AuthRoleGrantPermissionRequest) -> Applied {
+    fn grant_permission(&mut self, request: &AuthRoleGrantPermissionRequest) -> ApplyResult {
         let granted = request.perm.as_ref().ok_or(EtcdError::PermissionNotGiven)?;
         if !is_valid_range(&granted.key, &granted.range_end) {
             return Err(EtcdError::InvalidAuthMgmt);
@@ -275,29 +275,29 @@ impl AuthState {
         let mut role = role.clone();
         let permissions = &mut role.key_permission;
         // Permissions are sorted by key. As in etcd, a repeated grant only updates the first permission with that key,
-        // so later ranges can appear twice.
+        // so regranting another range with the same start key adds a duplicate.
         let first = permissions.partition_point(|permission| permission.key < granted.key);
         match permissions.get_mut(first) {
-            Some(known) if known.key == granted.key && known.range_end == granted.range_end => {
-                known.perm_type = granted.perm_type;
+            Some(entry) if entry.key == granted.key && entry.range_end == granted.range_end => {
+                entry.perm_type = granted.perm_type;
             }
             _ => {
-                let after = permissions.partition_point(|known| known.key <= granted.key);
+                let after = permissions.partition_point(|entry| entry.key <= granted.key);
                 permissions.insert(after, granted.clone());
             }
         }
         Ok(self.replace_role(&request.name, role))
     }
 
-    fn revoke_permission(&mut self, request: &AuthRoleRevokePermissionRequest) -> Applied {
+    fn revoke_permission(&mut self, request: &AuthRoleRevokePermissionRequest) -> ApplyResult {
         let role = self.role(&request.role).ok_or(EtcdError::RoleNotFound)?;
-        let mut revoked = role.clone();
-        revoked.key_permission.retain(|permission| {
+        let mut updated = role.clone();
+        updated.key_permission.retain(|permission| {
             permission.key != request.key || permission.range_end != request.range_end
         });
-        if revoked.key_permission.len() == role.key_permission.len() {
+        if updated.key_permission.len() == role.key_permission.len() {
             return Err(EtcdError::PermissionNotGranted);
         }
-        Ok(self.replace_role(&request.role, revoked))
+        Ok(self.replace_role(&request.role, updated))
     }
 }

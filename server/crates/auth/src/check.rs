@@ -29,7 +29,7 @@ pub trait LeaseKeys {
     /// The keys of a lease. Empty for an unknown lease.
     ///
     /// # Errors
-    /// [`EngineError`] if the read fails.
+    /// [`EngineError`] if the read fails. Do not treat the lease as empty.
     fn keys_of_lease(&self, id: i64) -> Result<Vec<Bytes>, EngineError>;
 }
 
@@ -45,7 +45,7 @@ impl LeaseKeys for Reader {
     }
 }
 
-/// The keys that a client is about to see.
+/// Lets permissions be checked against exactly the keys in the response.
 impl LeaseKeys for LeaseTimeToLiveResponse {
     fn keys_of_lease(&self, _id: i64) -> Result<Vec<Bytes>, EngineError> {
         Ok(self.keys.clone())
@@ -94,7 +94,7 @@ impl AuthState {
     /// Checks read access to a range.
     ///
     /// # Errors
-    /// `permission denied`, `user name is empty` or `revision of auth store is old`.
+    /// `PermissionDenied` if access is not granted. `UserEmpty` or `AuthOldRevision` if the client must authenticate.
     pub fn check_range(
         &self,
         identity: Option<&Identity>,
@@ -107,7 +107,7 @@ impl AuthState {
     /// Checks write access to a key.
     ///
     /// # Errors
-    /// `permission denied`, `user name is empty` or `revision of auth store is old`.
+    /// `PermissionDenied` if access is not granted. `UserEmpty` or `AuthOldRevision` if the client must authenticate.
     pub fn check_write(&self, identity: Option<&Identity>, key: &[u8]) -> Result<(), EtcdError> {
         self.check_keys(identity, key, b"", Access::Write)
     }
@@ -115,7 +115,7 @@ impl AuthState {
     /// Checks that the client has the `root` role. Ignores the identity's revision.
     ///
     /// # Errors
-    /// `user name is empty`, `user name not found`, `permission denied`.
+    /// `UserEmpty`, `UserNotFound` or `PermissionDenied`. Return the error to the client.
     pub fn check_admin(&self, identity: Option<&Identity>) -> Result<(), EtcdError> {
         if !self.enabled {
             return Ok(());
@@ -144,7 +144,7 @@ impl AuthState {
     /// Checks that the client may see this user: administrators see all users, others only themselves.
     ///
     /// # Errors
-    /// `user name is empty`, `user name not found` or `permission denied`.
+    /// `UserEmpty`, `UserNotFound` or `PermissionDenied`. Return the error to the client.
     pub fn check_user_get(&self, identity: Option<&Identity>, name: &str) -> Result<(), EtcdError> {
         let caller = identity.map_or("", |identity| &*identity.username);
         self.check_admin(identity).or_else(|error| if caller == name { Ok(()) } else { Err(error) })
@@ -153,7 +153,7 @@ impl AuthState {
     /// Checks that the client may see this role: administrators see all roles, others only their own.
     ///
     /// # Errors
-    /// `user name is empty`, `user name not found` or `permission denied`.
+    /// `UserEmpty`, `UserNotFound` or `PermissionDenied`. Return the error to the client.
     pub fn check_role_get(&self, identity: Option<&Identity>, role: &str) -> Result<(), EtcdError> {
         self.check_admin(identity).or_else(|error| {
             let user = identity.and_then(|identity| self.user(&identity.username));
@@ -167,7 +167,7 @@ impl AuthState {
     /// Checks write access to all keys of a lease, which is required to renew it, revoke it or attach keys.
     ///
     /// # Errors
-    /// `permission denied`, `user name is empty`, `revision of auth store is old`, or [`ReadError::Engine`].
+    /// `PermissionDenied`, `UserEmpty` or `AuthOldRevision` for the client; [`ReadError::Engine`] if a read fails.
     pub fn check_lease_write(
         &self,
         identity: Option<&Identity>,
@@ -187,7 +187,7 @@ impl AuthState {
     /// Checks read access to all keys of a lease, which is required to list them.
     ///
     /// # Errors
-    /// `permission denied`, `user name is empty`, `revision of auth store is old`, or [`ReadError::Engine`].
+    /// `PermissionDenied`, `UserEmpty` or `AuthOldRevision` for the client; [`ReadError::Engine`] if a read fails.
     pub fn check_lease_read(
         &self,
         identity: Option<&Identity>,
@@ -235,7 +235,7 @@ impl AuthState {
     /// Checks a transaction's compares and the operations of both branches, including nested transactions.
     ///
     /// # Errors
-    /// `permission denied`, `user name is empty`, `revision of auth store is old`, or [`ReadError::Engine`].
+    /// `PermissionDenied`, `UserEmpty` or `AuthOldRevision` for the client; [`ReadError::Engine`] if a read fails.
     pub fn check_txn(
         &self,
         identity: Option<&Identity>,
@@ -302,8 +302,8 @@ impl AuthState {
     }
 }
 
-/// Whether a command can change permissions. Only administrators may run it, and readers must never see permissions
-/// from one side of it with keys from the other.
+/// Whether a command can change permissions. Only administrators may run it, and readers must see permissions and keys
+/// consistently: both from before the command, or both from after it.
 pub fn changes_auth(request: &Request) -> bool {
     matches!(
         request,

@@ -6,7 +6,7 @@ use metastore_proto::authpb::Permission;
 /// The `range_end` of an unbounded range.
 const OPEN_END: &[u8] = b"\0";
 
-/// A set of keys, as sorted intervals that neither overlap nor touch.
+/// A set of keys, as sorted intervals that are neither overlapping nor adjacent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeySet {
     intervals: Vec<Interval>,
@@ -65,23 +65,18 @@ impl KeySet {
     }
 
     /// Whether the set contains every key in a request's range. An empty `range_end` means one key, and `"\0"`
-    /// everything from `key` on. As in etcd, an inverted range counts as its first key.
+    /// means all keys from `key` on. As in etcd, an inverted range is checked as the single key `key`.
     pub fn covers(&self, key: &[u8], range_end: &[u8]) -> bool {
         let after = self.intervals.partition_point(|interval| interval.start[..] <= *key);
         let Some(interval) = after.checked_sub(1).map(|at| &self.intervals[at]) else {
             return false;
         };
         let end = interval.end.as_deref();
-        let holds_first_key = end.is_none_or(|end| key < end);
+        let contains_first_key = end.is_none_or(|end| key < end);
         match range_end {
             OPEN_END => end.is_none(),
-            _ => holds_first_key && (range_end <= key || end_reaches(end, Some(range_end))),
+            _ => contains_first_key && (range_end <= key || end_reaches(end, Some(range_end))),
         }
-    }
-
-    /// Whether the set is empty.
-    pub fn is_empty(&self) -> bool {
-        self.intervals.is_empty()
     }
 }
 
@@ -110,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_must_lie_inside_the_union() {
+    fn covers_only_ranges_inside_the_union() {
         type Ranges = &'static [(&'static str, &'static str)];
         let cases: &[(Ranges, &str, &str, bool)] = &[
             (&[], "a", "", false),
@@ -137,7 +132,7 @@ mod tests {
             (&[("a", "c"), ("b", "\0")], "a", "\0", true),
             (&[("\0", "\0")], "\0", "\0", true),
             (&[("\0", "\0"), ("a", "")], "\0", "\0", true),
-            // An empty range counts as its first key.
+            // An empty or inverted range is checked as its start key.
             (&[("b", "c")], "b", "a", true),
             (&[("b", "c")], "d", "a", false),
             (&[("b", "c")], "b", "b", true),
@@ -152,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_of_permissions_are_checked() {
+    fn permission_ranges_are_validated() {
         assert!(is_valid_range(b"a", b""));
         assert!(is_valid_range(b"a", b"b"));
         assert!(is_valid_range(b"a", b"\0"));
@@ -164,9 +159,9 @@ mod tests {
     }
 
     /// `None` is an unbounded end.
-    type Naive = (Vec<u8>, Option<Vec<u8>>);
+    type Bounds = (Vec<u8>, Option<Vec<u8>>);
 
-    fn naive(key: &[u8], range_end: &[u8]) -> Naive {
+    fn bounds(key: &[u8], range_end: &[u8]) -> Bounds {
         let end = match range_end {
             [] => Some([key, b"\0"].concat()),
             OPEN_END => None,
@@ -176,8 +171,8 @@ mod tests {
     }
 
     /// Checks each segment between two adjacent bounds separately.
-    fn naively_covers(permissions: &[Naive], request: &Naive) -> bool {
-        let is_inside = |key: &[u8], (start, end): &Naive| {
+    fn naively_covers(permissions: &[Bounds], request: &Bounds) -> bool {
+        let is_inside = |key: &[u8], (start, end): &Bounds| {
             key >= &start[..] && end.as_ref().is_none_or(|end| key < &end[..])
         };
         let mut bounds: Vec<&Vec<u8>> = vec![&request.0];
@@ -218,12 +213,12 @@ mod tests {
                 .collect();
             let permissions: Vec<Permission> =
                 valid.iter().map(|(key, end)| permission(key, end)).collect();
-            let model: Vec<Naive> = valid.iter().map(|(key, end)| naive(key, end)).collect();
+            let model: Vec<Bounds> = valid.iter().map(|(key, end)| bounds(key, end)).collect();
             let union = KeySet::union(&permissions);
             for (key, end) in &requests {
                 prop_assert_eq!(
                     union.covers(key, end),
-                    naively_covers(&model, &naive(key, end)),
+                    naively_covers(&model, &bounds(key, end)),
                     "[{:?}, {:?})", key, end
                 );
             }

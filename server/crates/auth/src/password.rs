@@ -18,7 +18,7 @@ impl BcryptCost {
     /// Validates a cost. An invalid one falls back to the default.
     pub fn new(cost: u64) -> Self {
         match u32::try_from(cost) {
-            Ok(known) if (COST_MIN..=COST_MAX).contains(&cost) => Self(known),
+            Ok(valid) if (COST_MIN..=COST_MAX).contains(&cost) => Self(valid),
             _ => {
                 tracing::warn!(
                     "min-cost" = COST_MIN,
@@ -42,7 +42,7 @@ impl Default for BcryptCost {
 /// Hashes a password with a random `salt`. Slow by design, so call it on a blocking thread.
 ///
 /// # Errors
-/// Go's error message if the password exceeds 72 bytes.
+/// [`RequestError::Unknown`] if the password exceeds 72 bytes. The client must choose a shorter one.
 pub fn hash(password: &str, cost: BcryptCost, salt: [u8; 16]) -> Result<Bytes, RequestError> {
     if password.len() > PASSWORD_BYTES_MAX {
         return Err(RequestError::Unknown("bcrypt: password length exceeds 72 bytes".to_owned()));
@@ -57,7 +57,7 @@ pub fn hash(password: &str, cost: BcryptCost, salt: [u8; 16]) -> Result<Bytes, R
 /// this truncates the password to 72 bytes.
 ///
 /// # Errors
-/// If bcrypt fails.
+/// [`bcrypt::BcryptError`], which indicates a bug, since the cost is constant. Do not retry.
 pub fn hash_with_salt(password: &str, salt: [u8; 16]) -> Result<Bytes, bcrypt::BcryptError> {
     let parts = bcrypt::hash_with_salt(password, COST_DEFAULT, salt)?;
     Ok(parts.format_for_version(bcrypt::Version::TwoA).into())

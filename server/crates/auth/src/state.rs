@@ -93,18 +93,18 @@ impl AuthState {
         let mut users = Vec::new();
         for (key, value) in rows {
             if let Some(name) = key.strip_prefix(USER_PREFIX) {
-                let record = authpb::User::decode(value).map_err(|_| damaged(&key))?;
-                users.push((text(name, &key)?, record));
+                let record = authpb::User::decode(value).map_err(|_| corrupt_row(&key))?;
+                users.push((decode_name(name, &key)?, record));
             } else if let Some(name) = key.strip_prefix(ROLE_PREFIX) {
-                let record = authpb::Role::decode(value).map_err(|_| damaged(&key))?;
-                state.roles.insert(text(name, &key)?, Arc::new(record));
+                let record = authpb::Role::decode(value).map_err(|_| corrupt_row(&key))?;
+                state.roles.insert(decode_name(name, &key)?, Arc::new(record));
             } else if key == ENABLED_ROW {
                 state.enabled = value[..] == [1];
             } else if key == REVISION_ROW {
-                let bytes = value[..].try_into().map_err(|_| damaged(&key))?;
+                let bytes = value[..].try_into().map_err(|_| corrupt_row(&key))?;
                 state.revision = u64::from_be_bytes(bytes);
             } else {
-                return Err(damaged(&key));
+                return Err(corrupt_row(&key));
             }
         }
         for (name, record) in users {
@@ -154,7 +154,7 @@ impl AuthState {
     }
 
     fn merged_permissions(&self, user: &authpb::User) -> Permissions {
-        let of_type = |perm_type: Type| {
+        let grants_of_type = |perm_type: Type| {
             user.roles
                 .iter()
                 .filter_map(|role| self.roles.get(role))
@@ -165,12 +165,12 @@ impl AuthState {
                 })
         };
         Permissions {
-            read: KeySet::union(of_type(Type::Read)),
-            write: KeySet::union(of_type(Type::Write)),
+            read: KeySet::union(grants_of_type(Type::Read)),
+            write: KeySet::union(grants_of_type(Type::Write)),
         }
     }
 
-    /// Recomputes the permissions of all users with a role.
+    /// Recomputes the permissions of all users who have `role`.
     pub(crate) fn refresh_users_of(&mut self, role: &str) {
         let affected: Vec<(String, authpb::User)> = self
             .users
@@ -184,13 +184,10 @@ impl AuthState {
     }
 }
 
-fn text(name: &[u8], key: &Bytes) -> Result<String, EngineError> {
-    std::str::from_utf8(name).map(str::to_owned).map_err(|_| damaged(key))
+fn decode_name(name: &[u8], key: &Bytes) -> Result<String, EngineError> {
+    std::str::from_utf8(name).map(str::to_owned).map_err(|_| corrupt_row(key))
 }
 
-fn damaged(key: &Bytes) -> EngineError {
-    EngineError::Corrupt(format!(
-        "the stored row {:?} of users and roles is damaged",
-        String::from_utf8_lossy(key)
-    ))
+fn corrupt_row(key: &Bytes) -> EngineError {
+    EngineError::Corrupt(format!("auth row {:?} is corrupt", String::from_utf8_lossy(key)))
 }

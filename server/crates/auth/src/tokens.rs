@@ -10,7 +10,7 @@ use parking_lot::RwLock;
 /// etcd's default TTL.
 const DEFAULT_TTL: Duration = Duration::from_secs(300);
 
-/// One member's simple tokens. Every member fills its table from the log, but tracks expiry locally.
+/// One member's simple tokens. Every member learns of tokens from the Raft log, but tracks expiry locally.
 ///
 /// `now` is monotonic time since any fixed point.
 #[derive(Debug)]
@@ -21,7 +21,7 @@ pub struct SimpleTokens {
 
 struct Token {
     user: Arc<str>,
-    /// Extended by each use. Atomic, so that this needs no write lock.
+    /// Extended by each use. Atomic, so that extending it needs only the read lock.
     expires_at_ms: AtomicU64,
 }
 
@@ -32,7 +32,7 @@ impl std::fmt::Debug for Token {
 }
 
 impl Token {
-    fn is_alive(&self, now: Duration) -> bool {
+    fn is_valid_at(&self, now: Duration) -> bool {
         milliseconds(now) < self.expires_at_ms.load(Ordering::Relaxed)
     }
 }
@@ -60,7 +60,7 @@ impl SimpleTokens {
     /// Returns a token's user and extends its TTL. `None` if the token is unknown or has expired.
     pub fn user(&self, token: &str, now: Duration) -> Option<Arc<str>> {
         let tokens = self.tokens.read();
-        let entry = tokens.get(token).filter(|entry| entry.is_alive(now))?;
+        let entry = tokens.get(token).filter(|entry| entry.is_valid_at(now))?;
         entry.expires_at_ms.store(self.expiry(now), Ordering::Relaxed);
         Some(Arc::clone(&entry.user))
     }
@@ -77,7 +77,7 @@ impl SimpleTokens {
 
     /// Removes expired tokens.
     pub fn remove_expired(&self, now: Duration) {
-        let expired = |token: &Token| !token.is_alive(now);
+        let expired = |token: &Token| !token.is_valid_at(now);
         if self.tokens.read().values().any(expired) {
             self.tokens.write().retain(|_, token| !expired(token));
         }

@@ -42,7 +42,7 @@ impl Store {
             };
         }
         let loaded = AuthState::load(self.rows.clone()).expect("rows that were just written");
-        assert_eq!(loaded, self.state, "the rows are the state");
+        assert_eq!(loaded, self.state, "the stored rows must reproduce the state");
         Ok(tokens)
     }
 
@@ -56,7 +56,7 @@ impl Store {
     }
 
     #[track_caller]
-    fn fails(&mut self, command: Request, expected: EtcdError) {
+    fn assert_fails(&mut self, command: Request, expected: EtcdError) {
         assert_eq!(self.apply(command).err(), Some(expected));
     }
 
@@ -106,7 +106,7 @@ fn role_delete(role: &str) -> Request {
     Request::AuthRoleDelete(AuthRoleDeleteRequest { role: role.to_owned() })
 }
 
-fn permit(role: &str, kind: permission::Type, key: &str, range_end: &str) -> Request {
+fn grant_permission(role: &str, kind: permission::Type, key: &str, range_end: &str) -> Request {
     Request::AuthRoleGrantPermission(AuthRoleGrantPermissionRequest {
         name: role.to_owned(),
         perm: Some(Permission {
@@ -117,7 +117,7 @@ fn permit(role: &str, kind: permission::Type, key: &str, range_end: &str) -> Req
     })
 }
 
-fn forbid(role: &str, key: &str, range_end: &str) -> Request {
+fn revoke_permission(role: &str, key: &str, range_end: &str) -> Request {
     Request::AuthRoleRevokePermission(AuthRoleRevokePermissionRequest {
         role: role.to_owned(),
         key: Bytes::copy_from_slice(key.as_bytes()),
@@ -140,17 +140,17 @@ fn disable() -> Request {
     Request::AuthDisable(AuthDisableRequest {})
 }
 
-/// Root, and `alice` with the role `reader-writer`: reads `r`..`s`, writes `w`..`x`, both on `b`.
-fn enabled() -> Store {
+/// Has the users `root` and `alice`. Alice can read `r`..`s`, write `w`..`x`, and read and write `b`.
+fn store_with_auth() -> Store {
     let mut store = Store::default();
     store.apply_all([
         user_add("root"),
         grant("root", "root"),
         user_add("alice"),
         role_add("reader-writer"),
-        permit("reader-writer", Read, "r", "s"),
-        permit("reader-writer", Write, "w", "x"),
-        permit("reader-writer", Readwrite, "b", ""),
+        grant_permission("reader-writer", Read, "r", "s"),
+        grant_permission("reader-writer", Write, "w", "x"),
+        grant_permission("reader-writer", Readwrite, "b", ""),
         grant("alice", "reader-writer"),
         enable(),
     ]);
@@ -161,12 +161,12 @@ fn enabled() -> Store {
 fn users_are_added_changed_and_deleted() {
     let mut store = Store::default();
     assert_eq!(store.state.revision, 1);
-    store.fails(user_add(""), UserEmpty);
+    store.assert_fails(user_add(""), UserEmpty);
     store.apply_all([user_add("alice")]);
     assert_eq!(store.state.revision, 2);
-    store.fails(user_add("alice"), UserAlreadyExist);
-    store.fails(change_password("bob", b"x"), UserNotFound);
-    store.fails(user_delete("bob"), UserNotFound);
+    store.assert_fails(user_add("alice"), UserAlreadyExist);
+    store.assert_fails(change_password("bob", b"x"), UserNotFound);
+    store.assert_fails(user_delete("bob"), UserNotFound);
     let user = store.state.user("alice").expect("added");
     assert_eq!(user.record.password, "hash of alice");
 
@@ -181,7 +181,7 @@ fn users_are_added_changed_and_deleted() {
 }
 
 #[test]
-fn users_without_password_never_get_one() {
+fn no_password_users_ignore_password_changes() {
     let mut store = Store::default();
     let add = Request::AuthUserAdd(UserAddCommand {
         name: "certificate".to_owned(),
@@ -192,31 +192,31 @@ fn users_without_password_never_get_one() {
     let user = store.state.user("certificate").expect("added");
     assert!(user.has_no_password() && user.record.password.is_empty());
     store.apply_all([user_add("root"), grant("root", "root"), enable()]);
-    store.fails(authenticate("certificate"), AuthFailed);
+    store.assert_fails(authenticate("certificate"), AuthFailed);
 }
 
 #[test]
 fn roles_are_granted_and_revoked() {
     let mut store = Store::default();
-    store.fails(role_add(""), RoleEmpty);
+    store.assert_fails(role_add(""), RoleEmpty);
     store.apply_all([role_add("b"), role_add("a"), user_add("alice")]);
-    store.fails(role_add("a"), RoleAlreadyExist);
-    store.fails(grant("bob", "a"), UserNotFound);
-    store.fails(grant("alice", "c"), RoleNotFound);
+    store.assert_fails(role_add("a"), RoleAlreadyExist);
+    store.assert_fails(grant("bob", "a"), UserNotFound);
+    store.assert_fails(grant("alice", "c"), RoleNotFound);
     // The role root need not exist.
     store.apply_all([grant("alice", "b"), grant("alice", "root"), grant("alice", "a")]);
     let roles = &store.state.user("alice").expect("added").record.roles;
     assert_eq!(*roles, ["a", "b", "root"]);
     let revision = store.state.revision;
     store.apply_all([grant("alice", "a")]);
-    assert_eq!(store.state.revision, revision, "granting again is no change");
+    assert_eq!(store.state.revision, revision, "granting is idempotent");
 
-    store.fails(revoke("bob", "a"), UserNotFound);
-    store.fails(revoke("alice", "c"), RoleNotGranted);
+    store.assert_fails(revoke("bob", "a"), UserNotFound);
+    store.assert_fails(revoke("alice", "c"), RoleNotGranted);
     store.apply_all([revoke("alice", "root"), role_delete("b")]);
     assert_eq!(store.state.revision, revision + 2);
     assert_eq!(store.state.user("alice").expect("added").record.roles, ["a"]);
-    store.fails(role_delete("b"), RoleNotFound);
+    store.assert_fails(role_delete("b"), RoleNotFound);
     assert_eq!(store.state.role_names().collect::<Vec<_>>(), ["a"]);
 }
 
@@ -224,27 +224,27 @@ fn roles_are_granted_and_revoked() {
 fn permissions_are_granted_replaced_and_revoked() {
     let mut store = Store::default();
     store.apply_all([role_add("a")]);
-    let nothing = Request::AuthRoleGrantPermission(AuthRoleGrantPermissionRequest {
+    let without_permission = Request::AuthRoleGrantPermission(AuthRoleGrantPermissionRequest {
         name: "a".to_owned(),
         perm: None,
     });
-    store.fails(nothing, PermissionNotGiven);
-    store.fails(permit("b", Read, "k", ""), RoleNotFound);
+    store.assert_fails(without_permission, PermissionNotGiven);
+    store.assert_fails(grant_permission("b", Read, "k", ""), RoleNotFound);
     for (key, end) in [("", ""), ("", "\0"), ("k", "k"), ("k", "a")] {
-        store.fails(permit("a", Read, key, end), InvalidAuthMgmt);
+        store.assert_fails(grant_permission("a", Read, key, end), InvalidAuthMgmt);
     }
-    store.fails(forbid("b", "k", ""), RoleNotFound);
-    store.fails(forbid("a", "k", ""), PermissionNotGranted);
+    store.assert_fails(revoke_permission("b", "k", ""), RoleNotFound);
+    store.assert_fails(revoke_permission("a", "k", ""), PermissionNotGranted);
 
     store.apply_all([
-        permit("a", Read, "k", "m"),
-        permit("a", Write, "c", ""),
-        permit("a", Readwrite, "k", "m"),
-        permit("a", Read, "k", "\0"),
+        grant_permission("a", Read, "k", "m"),
+        grant_permission("a", Write, "c", ""),
+        grant_permission("a", Readwrite, "k", "m"),
+        grant_permission("a", Read, "k", "\0"),
     ]);
     let permissions_of_role = |store: &Store| -> Vec<(i32, Bytes, Bytes)> {
         let permissions = store.state.reported_permissions("a").expect("added");
-        permissions.into_iter().map(|one| (one.perm_type, one.key, one.range_end)).collect()
+        permissions.into_iter().map(|perm| (perm.perm_type, perm.key, perm.range_end)).collect()
     };
     let row = |kind: permission::Type, key: &'static str, end: &'static str| {
         (kind as i32, Bytes::from(key), Bytes::from(end))
@@ -253,13 +253,13 @@ fn permissions_are_granted_replaced_and_revoked() {
         permissions_of_role(&store),
         [row(Write, "c", ""), row(Readwrite, "k", "m"), row(Read, "k", "\0")]
     );
-    // Only the first range of a key is replaced by granting it again: etcd's search stops there.
-    store.apply_all([permit("a", Write, "k", "\0")]);
+    // As in etcd, a grant can replace only the first permission with that start key, so this adds a duplicate.
+    store.apply_all([grant_permission("a", Write, "k", "\0")]);
     assert_eq!(permissions_of_role(&store)[3], row(Write, "k", "\0"));
-    store.apply_all([forbid("a", "k", "\0")]);
+    store.apply_all([revoke_permission("a", "k", "\0")]);
     assert_eq!(permissions_of_role(&store), [row(Write, "c", ""), row(Readwrite, "k", "m")]);
 
-    store.apply_all([role_add("root"), permit("root", Read, "x", "")]);
+    store.apply_all([role_add("root"), grant_permission("root", Read, "x", "")]);
     assert_eq!(
         store.state.reported_permissions("root"),
         Some(vec![Permission {
@@ -274,19 +274,19 @@ fn permissions_are_granted_replaced_and_revoked() {
 #[test]
 fn authentication_requires_and_protects_root() {
     let mut store = Store::default();
-    store.fails(enable(), RootUserNotExist);
-    store.fails(authenticate("root"), AuthNotEnabled);
+    store.assert_fails(enable(), RootUserNotExist);
+    store.assert_fails(authenticate("root"), AuthNotEnabled);
     store.apply_all([user_add("root")]);
-    store.fails(enable(), RootRoleNotExist);
+    store.assert_fails(enable(), RootRoleNotExist);
     store.apply_all([grant("root", "root"), role_add("root")]);
     let revision = store.state.revision;
     store.apply_all([enable(), enable()]);
-    assert_eq!(store.state.revision, revision, "enabling takes no revision");
+    assert_eq!(store.state.revision, revision, "enabling does not advance the revision");
 
-    store.fails(user_delete("root"), InvalidAuthMgmt);
-    store.fails(role_delete("root"), InvalidAuthMgmt);
-    store.fails(revoke("root", "root"), InvalidAuthMgmt);
-    store.fails(authenticate("nobody"), AuthFailed);
+    store.assert_fails(user_delete("root"), InvalidAuthMgmt);
+    store.assert_fails(role_delete("root"), InvalidAuthMgmt);
+    store.assert_fails(revoke("root", "root"), InvalidAuthMgmt);
+    store.assert_fails(authenticate("unknown"), AuthFailed);
     assert_eq!(
         store.apply(authenticate("root")),
         Ok(Some(TokenChange::Assign { user: "root".to_owned(), prefix: "letters".to_owned() }))
@@ -361,8 +361,8 @@ fn denial(checked: Result<(), ReadError>) -> Option<EtcdError> {
 }
 
 #[test]
-fn commands_are_checked_by_the_keys_that_they_touch() {
-    let store = enabled();
+fn commands_require_permission_on_all_affected_keys() {
+    let store = store_with_auth();
     let denied = Some(PermissionDenied);
     let lease_revoke =
         |id, expired_in_term| Request::LeaseRevoke(LeaseRevokeCommand { id, expired_in_term });
@@ -372,7 +372,7 @@ fn commands_are_checked_by_the_keys_that_they_touch() {
         // `prev_kv` needs read access.
         (Request::Put(put("w1", 0, true)), denied),
         (Request::Put(put("b", 0, true)), None),
-        // She cannot attach keys to a lease that she could not revoke.
+        // Alice cannot attach keys to a lease that she could not revoke.
         (Request::Put(put("w1", 1, false)), None),
         (Request::Put(put("w1", 2, false)), denied),
         (Request::Put(put("w1", 3, false)), None),
@@ -390,7 +390,7 @@ fn commands_are_checked_by_the_keys_that_they_touch() {
         (Request::Txn(failure(Op::RequestPut(put("r1", 0, false)))), denied),
         (Request::Txn(failure(Op::RequestPut(put("w1", 2, false)))), denied),
         (Request::Txn(success(Op::RequestDeleteRange(delete("w", "x", true)))), denied),
-        // Nested ones too.
+        // Nested transactions are checked too.
         (Request::Txn(nested(compare("w1", ""))), denied),
         (Request::Txn(nested(nested(failure(Op::RequestPut(put("r1", 0, false)))))), denied),
         (Request::Txn(nested(success(Op::RequestPut(put("w1", 0, false))))), None),
@@ -407,7 +407,7 @@ fn commands_are_checked_by_the_keys_that_they_touch() {
     ];
     let alice = store.identity("alice");
     let root = store.identity("root");
-    let unknown = store.identity("stranger");
+    let unknown = store.identity("unknown");
     for (command, expected) in cases {
         let check = |identity: Option<&Identity>| {
             denial(store.state.check_command(identity, &Leases, &command))
@@ -428,7 +428,7 @@ fn commands_are_checked_by_the_keys_that_they_touch() {
 
 #[test]
 fn all_checks_pass_while_authentication_is_disabled() {
-    let mut store = enabled();
+    let mut store = store_with_auth();
     store.apply_all([disable()]);
     let state = &store.state;
     let command = Request::Put(put("anything", 2, true));
@@ -440,16 +440,16 @@ fn all_checks_pass_while_authentication_is_disabled() {
 
 #[test]
 fn a_stale_identity_fails_key_checks_but_not_admin_checks() {
-    let mut store = enabled();
+    let mut store = store_with_auth();
     let alice = store.identity("alice");
     let root = store.identity("root");
-    let zero = Identity { username: "alice".into(), revision: 0 };
+    let revision_zero = Identity { username: "alice".into(), revision: 0 };
     store.apply_all([user_add("bob")]);
     let state = &store.state;
     for old in [&alice, &root] {
         assert_eq!(state.check_range(Some(old), b"r1", b""), Err(AuthOldRevision));
     }
-    assert_eq!(state.check_range(Some(&zero), b"r1", b""), Err(UserEmpty));
+    assert_eq!(state.check_range(Some(&revision_zero), b"r1", b""), Err(UserEmpty));
     // Admin checks use the user's current roles.
     assert_eq!(state.check_admin(Some(&root)), Ok(()));
     assert_eq!(state.check_admin(Some(&alice)), Err(PermissionDenied));
@@ -460,8 +460,8 @@ fn a_stale_identity_fails_key_checks_but_not_admin_checks() {
 }
 
 #[test]
-fn users_see_themselves_and_their_roles() {
-    let mut store = enabled();
+fn non_admins_can_get_only_their_own_user_and_roles() {
+    let mut store = store_with_auth();
     store.apply_all([role_add("other"), user_add("bob")]);
     let state = &store.state;
     let alice = store.identity("alice");
@@ -480,7 +480,7 @@ fn users_see_themselves_and_their_roles() {
 
 #[test]
 fn lease_access_follows_key_permissions() {
-    let store = enabled();
+    let store = store_with_auth();
     let state = &store.state;
     let alice = store.identity("alice");
     assert_eq!(denial(state.check_lease_write(Some(&alice), &Leases, 1)), None);

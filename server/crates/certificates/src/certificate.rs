@@ -1,4 +1,4 @@
-//! Certificate parsing that matches Go's.
+//! Certificate parsing compatible with Go's `crypto/x509`.
 
 use std::net::IpAddr;
 
@@ -41,10 +41,8 @@ pub struct Certificate {
     pub(crate) not_before: i64,
     pub(crate) not_after: i64,
     pub(crate) key: PublicKey,
-    /// The subject key identifier.
-    pub(crate) key_id: Option<Vec<u8>>,
-    /// The authority key identifier.
-    pub(crate) issuer_key_id: Option<Vec<u8>>,
+    pub(crate) subject_key_id: Option<Vec<u8>>,
+    pub(crate) authority_key_id: Option<Vec<u8>>,
     pub(crate) signature: Signature,
     /// Version 1 or 2, which have no extensions.
     pub(crate) is_pre_v3: bool,
@@ -52,7 +50,7 @@ pub struct Certificate {
     pub(crate) is_ca: Option<bool>,
     pub(crate) path_length_max: Option<u32>,
     pub(crate) may_sign_certificates: bool,
-    /// Whether it is valid for (server, client) authentication. `None`: for any usage.
+    /// The extended key usages (serverAuth, clientAuth), or `None` if any usage is allowed.
     pub(crate) usages: Option<(bool, bool)>,
     pub(crate) names: Vec<Name>,
     pub(crate) subtrees: Option<Subtrees>,
@@ -73,8 +71,8 @@ impl Certificate {
     /// Parses a DER certificate.
     ///
     /// # Errors
-    /// With an `x509:` message, if it is malformed.
-    pub fn read(der: &[u8]) -> Result<Self, ParseError> {
+    /// [`ParseError::Malformed`]. Reject the certificate.
+    pub fn from_der(der: &[u8]) -> Result<Self, ParseError> {
         let (rest, parsed) = X509Certificate::from_der(der).map_err(malformed)?;
         if !rest.is_empty() {
             return Err(malformed("trailing data"));
@@ -86,11 +84,12 @@ impl Certificate {
             return Err(malformed("negative serial number"));
         }
         let algorithm_at = |sequence, position| {
-            element(sequence, position).ok_or_else(|| malformed("malformed algorithm identifier"))
+            sequence_element(sequence, position)
+                .ok_or_else(|| malformed("malformed algorithm identifier"))
         };
         let mut certificate = Self {
             subject: truncated(parsed.subject()),
-            // Go also keeps the last one.
+            // If there are several common names, use the last, as Go does.
             common_name: parsed
                 .subject()
                 .iter_common_name()
@@ -98,7 +97,7 @@ impl Certificate {
                 .and_then(|name| name.as_str().ok())
                 .unwrap_or_default()
                 .to_owned(),
-            serial: significant(parsed.raw_serial()).to_vec(),
+            serial: strip_leading_zeros(parsed.raw_serial()).to_vec(),
             der: CertificateDer::from(der.to_vec()),
             raw_subject: parsed.subject().as_raw().to_vec(),
             raw_issuer: parsed.issuer().as_raw().to_vec(),
@@ -108,8 +107,8 @@ impl Certificate {
                 algorithm: algorithm_at(parsed.public_key().raw, 0)?,
                 bits: parsed.public_key().subject_public_key.data.to_vec(),
             },
-            key_id: None,
-            issuer_key_id: None,
+            subject_key_id: None,
+            authority_key_id: None,
             signature: Signature {
                 algorithm: algorithm_at(der, 1)?,
                 signed: parsed.tbs_certificate.as_ref().to_vec(),
@@ -131,7 +130,6 @@ impl Certificate {
         Ok(certificate)
     }
 
-    /// Applies an extension.
     fn apply_extension(&mut self, extension: &X509Extension<'_>) -> Result<(), ParseError> {
         let is_handled = match extension.parsed_extension() {
             ParsedExtension::BasicConstraints(constraints) => {
@@ -148,7 +146,7 @@ impl Certificate {
                 true
             }
             ParsedExtension::SubjectAlternativeName(names) => {
-                self.names = Name::all(&names.general_names)?;
+                self.names = Name::parse_all(&names.general_names)?;
                 if let Some(Name::Ip(bytes)) =
                     self.names.iter().find(|name| name.is_invalid_address())
                 {
@@ -160,17 +158,17 @@ impl Certificate {
                 !self.names.is_empty()
             }
             ParsedExtension::NameConstraints(constraints) => {
-                let (subtrees, is_supported) = Subtrees::read(constraints)?;
+                let (subtrees, is_supported) = Subtrees::parse(constraints)?;
                 self.subtrees = Some(subtrees);
                 is_supported
             }
             ParsedExtension::SubjectKeyIdentifier(id) => {
-                self.key_id = Some(id.0.to_vec());
+                self.subject_key_id = Some(id.0.to_vec());
                 false
             }
             ParsedExtension::AuthorityKeyIdentifier(issuer) => {
                 let id = issuer.key_identifier.as_ref();
-                self.issuer_key_id = id.map(|id| id.0.to_vec());
+                self.authority_key_id = id.map(|id| id.0.to_vec());
                 false
             }
             // Policies only matter if a CA requires them, and such CAs are rejected.
@@ -215,7 +213,7 @@ impl Certificate {
     /// Whether the certificate is valid at this time.
     #[must_use]
     pub fn is_valid_at(&self, now: UnixTime) -> bool {
-        (self.not_before..=self.not_after).contains(&seconds(now))
+        (self.not_before..=self.not_after).contains(&unix_seconds(now))
     }
 
     pub(crate) fn allows(&self, usage: Usage) -> bool {
@@ -235,8 +233,8 @@ fn truncated(value: &impl std::fmt::Display) -> String {
     short
 }
 
-/// The contents of an element of a sequence.
-pub(crate) fn element(sequence: &[u8], position: usize) -> Option<Vec<u8>> {
+/// The contents of the element at `position` in a DER SEQUENCE.
+pub(crate) fn sequence_element(sequence: &[u8], position: usize) -> Option<Vec<u8>> {
     let (_, sequence) = Any::from_der(sequence).ok()?;
     let mut rest = sequence.data;
     for _ in 0..position {
@@ -246,13 +244,13 @@ pub(crate) fn element(sequence: &[u8], position: usize) -> Option<Vec<u8>> {
     Some(element.data.to_vec())
 }
 
-pub(crate) fn seconds(time: UnixTime) -> i64 {
+pub(crate) fn unix_seconds(time: UnixTime) -> i64 {
     i64::try_from(time.as_secs()).unwrap_or(i64::MAX)
 }
 
 /// Strips the leading zeros of a big-endian number.
 #[must_use]
-pub fn significant(bytes: &[u8]) -> &[u8] {
+pub fn strip_leading_zeros(bytes: &[u8]) -> &[u8] {
     let zeros = bytes.iter().take_while(|byte| **byte == 0).count();
     &bytes[zeros..]
 }
@@ -263,18 +261,18 @@ mod tests {
 
     use super::*;
 
-    fn read_with(extension: CustomExtension) -> Result<Certificate, ParseError> {
+    fn parse_with_extension(extension: CustomExtension) -> Result<Certificate, ParseError> {
         let mut params = CertificateParams::default();
         params.custom_extensions.push(extension);
-        Certificate::read(params.self_signed(&KeyPair::generate().unwrap()).unwrap().der())
+        Certificate::from_der(params.self_signed(&KeyPair::generate().unwrap()).unwrap().der())
     }
 
-    /// Errors are logged before the peer is authenticated.
+    /// An unauthenticated peer must not be able to flood the log.
     #[test]
     fn an_error_quotes_only_the_start_of_a_long_oid() {
         let mut extension = CustomExtension::from_oid_content(&[1; 10_000], Vec::new());
         extension.set_criticality(true);
-        let error = read_with(extension).unwrap().unsupported.unwrap();
+        let error = parse_with_extension(extension).unwrap().unsupported.unwrap();
         assert!(error.starts_with("unhandled critical extension 1.1.1."), "{error}");
         assert!(error.len() < 300, "{} bytes", error.len());
     }
@@ -282,7 +280,7 @@ mod tests {
     #[test]
     fn an_error_does_not_quote_a_malformed_address() {
         let names = [&[0x30, 102, 0x87, 100][..], &[0xff; 100]].concat();
-        let error = read_with(CustomExtension::from_oid_content(&[2, 5, 29, 17], names));
+        let error = parse_with_extension(CustomExtension::from_oid_content(&[2, 5, 29, 17], names));
         assert_eq!(error.unwrap_err().to_string(), "x509: cannot parse IP address of length 100");
     }
 }

@@ -10,20 +10,17 @@ use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, Error, OtherError, SignatureScheme,
 };
 
-use crate::{Authorities, Usage, schemes, verify_tls12, verify_tls13};
+use crate::{TrustStore, Usage, schemes, verify_tls12, verify_tls13};
 
 /// Builds the TLS configuration of a gRPC client from in-memory certificates.
 ///
 /// # Errors
 /// If rustls supports none of its default protocol versions, which cannot happen.
-pub fn client_config(
-    authorities: Authorities,
-    identity: CertifiedKey,
-) -> Result<ClientConfig, Error> {
+pub fn client_config(roots: TrustStore, identity: CertifiedKey) -> Result<ClientConfig, Error> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let verifier = server_verifier(move |presented, intermediates, host, now| {
-        authorities
-            .verify(presented, intermediates, Usage::Server, now)
+    let verifier = server_verifier(move |leaf, intermediates, host, now| {
+        roots
+            .verify(leaf, intermediates, Usage::Server, now)
             .and_then(|certificate| certificate.check_host(host))
             .map_err(|error| CertificateError::Other(OtherError(Arc::new(error))).into())
     });
@@ -36,7 +33,7 @@ pub fn client_config(
     Ok(config)
 }
 
-/// A verifier that accepts a server if `verify` accepts its certificate for the host and it holds the private key.
+/// Builds a verifier that checks the chain and host name with `verify`, and the handshake signature itself.
 pub fn server_verifier(
     verify: impl Fn(&CertificateDer<'_>, &[CertificateDer<'_>], &str, UnixTime) -> Result<(), Error>
     + Send
@@ -62,13 +59,13 @@ where
 {
     fn verify_server_cert(
         &self,
-        presented: &CertificateDer<'_>,
+        leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         server_name: &ServerName<'_>,
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        (self.0)(presented, intermediates, &server_name.to_str(), now)?;
+        (self.0)(leaf, intermediates, &server_name.to_str(), now)?;
         Ok(ServerCertVerified::assertion())
     }
 

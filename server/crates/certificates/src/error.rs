@@ -2,14 +2,14 @@
 
 use std::fmt;
 
-/// Why a certificate or a key cannot be read, with Go's texts.
+/// An invalid certificate or key. Messages follow Go's `crypto/tls`. Not retryable: the input must be fixed.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum ParseError {
     #[error("x509: {0}")]
     Malformed(String),
-    #[error("no certificate authority can be used: the file contains none")]
-    NoAuthority,
+    #[error("the CA bundle contains no certificates")]
+    EmptyBundle,
     #[error("tls: failed to find any PEM data in certificate input")]
     NoCertificate,
     #[error("tls: failed to find any PEM data in key input")]
@@ -26,20 +26,20 @@ pub(crate) fn malformed(reason: impl fmt::Display) -> ParseError {
     ParseError::Malformed(reason.to_string())
 }
 
-/// Why a certificate is rejected. The texts start like Go's, because people and scripts search for them.
+/// Why a certificate is rejected. Messages start like those of Go's `crypto/x509`, which users search for.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("x509: {0}")]
 pub enum VerifyError {
-    /// It has expired, or is not valid yet.
+    /// The certificate has expired, or is not valid yet.
     Expired(String),
-    /// It was not signed by a trusted CA.
+    /// The certificate was not signed by a trusted CA.
     UnknownAuthority(String),
     /// Everything else.
     Invalid(String),
 }
 
 impl VerifyError {
-    pub(crate) fn unreadable(error: ParseError) -> Self {
+    pub(crate) fn from_parse(error: ParseError) -> Self {
         Self::Invalid(match error {
             ParseError::Malformed(reason) => reason,
             other => other.to_string(),

@@ -18,7 +18,7 @@ pub fn schemes() -> Vec<SignatureScheme> {
 /// Verifies a TLS 1.2 handshake signature.
 ///
 /// # Errors
-/// `PeerMisbehaved` for an unadvertised scheme, or `InvalidCertificate` for a bad certificate or signature.
+/// `PeerMisbehaved` (unadvertised scheme) or `InvalidCertificate` (bad certificate or signature). Fail the handshake.
 pub fn verify_tls12(
     message: &[u8],
     certificate: &CertificateDer<'_>,
@@ -27,19 +27,19 @@ pub fn verify_tls12(
     if !schemes().contains(&signed.scheme) {
         return Err(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme.into());
     }
-    let certificate = Certificate::read(certificate)
+    let certificate = Certificate::from_der(certificate)
         .map_err(|_| Error::InvalidCertificate(CertificateError::BadEncoding))?;
-    if certificate.key.has_signed(signed.scheme, message, signed.signature()) {
+    if certificate.key.verify_signature(signed.scheme, message, signed.signature()) {
         Ok(HandshakeSignatureValid::assertion())
     } else {
         Err(Error::InvalidCertificate(CertificateError::BadSignature))
     }
 }
 
-/// Verifies a TLS 1.3 handshake signature. There, the scheme implies the curve, and RSA requires PSS.
+/// Verifies a TLS 1.3 handshake signature. In TLS 1.3, the scheme implies the curve, and RSA requires PSS.
 ///
 /// # Errors
-/// `PeerMisbehaved` for an unadvertised scheme, or `InvalidCertificate` for a bad certificate or signature.
+/// `PeerMisbehaved` (unadvertised scheme) or `InvalidCertificate` (bad certificate or signature). Fail the handshake.
 pub fn verify_tls13(
     message: &[u8],
     certificate: &CertificateDer<'_>,
@@ -56,7 +56,8 @@ pub fn verify_tls13(
         _ => return Err(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme.into()),
     };
     if let Some(curve) = curve
-        && Certificate::read(certificate).is_ok_and(|read| read.key.algorithm != curve.as_ref())
+        && Certificate::from_der(certificate)
+            .is_ok_and(|parsed| parsed.key.algorithm != curve.as_ref())
     {
         return Err(Error::InvalidCertificate(CertificateError::BadSignature));
     }

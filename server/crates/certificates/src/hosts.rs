@@ -12,9 +12,9 @@ impl Certificate {
     /// Verifies that the certificate is valid for this host name or IP address.
     ///
     /// # Errors
-    /// [`VerifyError::Invalid`], listing the names that it is valid for.
+    /// [`VerifyError::Invalid`], listing the names that it is valid for. Fail the handshake.
     pub fn check_host(&self, host: &str) -> Result<(), VerifyError> {
-        if self.is_for(host) {
+        if self.matches_host(host) {
             return Ok(());
         }
         let names = self.dns_names().map(str::to_owned);
@@ -24,8 +24,8 @@ impl Certificate {
             .collect();
         Err(VerifyError::Invalid(if names.is_empty() {
             format!(
-                "certificate is not valid for any names, but wanted to match {host}; the common name does not count, \
-             use alternative names"
+                "certificate is not valid for any names, but wanted to match {host}; the common name is ignored, \
+             use subject alternative names"
             )
         } else {
             format!("certificate is valid for {}, not {host}", names.join(", "))
@@ -34,9 +34,9 @@ impl Certificate {
 
     /// Whether the certificate is valid for this host name or IP address. The common name is ignored.
     #[must_use]
-    pub fn is_for(&self, host: &str) -> bool {
-        let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
-        if let Ok(target) = bare.unwrap_or(host).parse::<IpAddr>() {
+    pub fn matches_host(&self, host: &str) -> bool {
+        let unbracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
+        if let Ok(target) = unbracketed.unwrap_or(host).parse::<IpAddr>() {
             return self.names.iter().any(|name| match name {
                 Name::Ip(bytes) => {
                     address(bytes).is_some_and(|ip| ip.to_canonical() == target.to_canonical())
@@ -47,9 +47,9 @@ impl Certificate {
         let target = host.strip_suffix('.').unwrap_or(host);
         self.dns_names().any(|name| {
             if is_host_name(target, false) && is_host_name(name, true) {
-                is_match(name, target)
+                matches_pattern(name, target)
             } else {
-                // Go also compares invalid host names, but only exactly.
+                // As in Go, invalid host names are compared literally, without wildcards.
                 !matches!(name, "" | ".") && name.eq_ignore_ascii_case(host)
             }
         })
@@ -57,7 +57,7 @@ impl Certificate {
 }
 
 /// Whether a pattern, whose first label may be `*`, matches this name.
-fn is_match(pattern: &str, name: &str) -> bool {
+fn matches_pattern(pattern: &str, name: &str) -> bool {
     match pattern.strip_prefix("*.") {
         Some(domain) => {
             name.split_once('.').is_some_and(|(_, rest)| rest.eq_ignore_ascii_case(domain))
@@ -91,7 +91,7 @@ mod tests {
             ("*.example", "example", false),
             ("a.*", "a.b", false),
         ] {
-            assert_eq!(is_match(pattern, host), expected, "{pattern} {host}");
+            assert_eq!(matches_pattern(pattern, host), expected, "{pattern} {host}");
         }
         assert!(is_host_name("*.example", true) && !is_host_name("*.example", false));
         assert!(!is_host_name("*", true) && !is_host_name("a..b", true));

@@ -9,7 +9,7 @@ use x509_parser::asn1_rs::FromDer as _;
 use x509_parser::pem::parse_x509_pem;
 use x509_parser::x509::SubjectPublicKeyInfo;
 
-use crate::certificate::element;
+use crate::certificate::sequence_element;
 use crate::error::{ParseError, malformed};
 use crate::{Certificate, PublicKey, rare_keys};
 
@@ -17,27 +17,29 @@ impl PublicKey {
     /// Parses the first block of a PEM file: a public key or a certificate.
     ///
     /// # Errors
-    /// If the block is malformed or of another type.
+    /// [`ParseError::Malformed`] if the block is invalid or of another type.
     pub fn from_pem(file: &[u8]) -> Result<Self, ParseError> {
         let (_, block) = parse_x509_pem(file).map_err(malformed)?;
         match block.label.as_str() {
-            "CERTIFICATE" => Certificate::read(&block.contents).map(|certificate| certificate.key),
+            "CERTIFICATE" => {
+                Certificate::from_der(&block.contents).map(|certificate| certificate.key)
+            }
             "PUBLIC KEY" => Self::from_der(&block.contents),
             "RSA PUBLIC KEY" => {
                 Ok(Self { algorithm: alg_id::RSA_ENCRYPTION.to_vec(), bits: block.contents })
             }
-            label => Err(malformed(format!("a block {label:?} holds no public key"))),
+            label => Err(malformed(format!("PEM block {label:?} is not a public key"))),
         }
     }
 
     /// Parses a DER `SubjectPublicKeyInfo`.
     ///
     /// # Errors
-    /// If it is malformed.
+    /// [`ParseError::Malformed`]. Reject the key.
     pub fn from_der(der: &[u8]) -> Result<Self, ParseError> {
         let (_, key) = SubjectPublicKeyInfo::from_der(der).map_err(malformed)?;
         Ok(Self {
-            algorithm: element(key.raw, 0)
+            algorithm: sequence_element(key.raw, 0)
                 .ok_or_else(|| malformed("malformed algorithm identifier"))?,
             bits: key.subject_public_key.data.to_vec(),
         })
@@ -47,7 +49,7 @@ impl PublicKey {
 /// Parses a PEM private key: PKCS #8, PKCS #1 or SEC 1.
 ///
 /// # Errors
-/// With Go's text, if the key is missing, malformed or of an unsupported type.
+/// [`ParseError::NoKey`], or [`ParseError::Key`] if the key is malformed or of an unsupported type.
 pub fn signing_key(pem: &[u8]) -> Result<Arc<dyn SigningKey>, ParseError> {
     let key = PrivateKeyDer::from_pem_slice(pem).map_err(|error| match error {
         pem::Error::NoItemsFound => ParseError::NoKey,
@@ -55,14 +57,16 @@ pub fn signing_key(pem: &[u8]) -> Result<Arc<dyn SigningKey>, ParseError> {
     })?;
     rustls::crypto::ring::sign::any_supported_type(&key)
         .ok()
-        .or_else(|| rare_keys::read(&key))
-        .ok_or_else(|| ParseError::Key(format!("it is neither {}", rare_keys::KINDS)))
+        .or_else(|| rare_keys::load(&key))
+        .ok_or_else(|| {
+            ParseError::Key(format!("unsupported key type; expected {}", rare_keys::KEY_TYPES))
+        })
 }
 
 /// Parses a PEM certificate chain and its private key.
 ///
 /// # Errors
-/// With Go's text, if either is malformed or they do not match.
+/// [`ParseError::KeyMismatch`], or another [`ParseError`] if the chain or key is missing or malformed. Fix the files.
 pub fn certified_key(certificates: &[u8], key: &[u8]) -> Result<CertifiedKey, ParseError> {
     let chain: Vec<CertificateDer<'static>> = CertificateDer::pem_slice_iter(certificates)
         .collect::<Result<_, _>>()
@@ -71,7 +75,7 @@ pub fn certified_key(certificates: &[u8], key: &[u8]) -> Result<CertifiedKey, Pa
         return Err(ParseError::NoCertificate);
     };
     let leaf =
-        Certificate::read(leaf).map_err(|error| ParseError::Certificate(error.to_string()))?;
+        Certificate::from_der(leaf).map_err(|error| ParseError::Certificate(error.to_string()))?;
     let key = signing_key(key)?;
     // Check that the key matches the certificate by signing, since not every library exposes the public key.
     const TEST_MESSAGE: &[u8] = b"metastore";
@@ -79,7 +83,7 @@ pub fn certified_key(certificates: &[u8], key: &[u8]) -> Result<CertifiedKey, Pa
     let signer = key.choose_scheme(&schemes);
     let is_match = signer.is_some_and(|signer| {
         let signature = signer.sign(TEST_MESSAGE).unwrap_or_default();
-        leaf.key.has_signed(signer.scheme(), TEST_MESSAGE, &signature)
+        leaf.key.verify_signature(signer.scheme(), TEST_MESSAGE, &signature)
     });
     if is_match { Ok(CertifiedKey::new(chain, key)) } else { Err(ParseError::KeyMismatch) }
 }

@@ -1,6 +1,6 @@
 //! Verifies certificates by the rules of Go's TLS library, which etcd and its clients use.
 //!
-//! Users have certificates that Go accepts but webpki, the rustls verifier, rejects: version 1 certificates, CA
+//! Go accepts some certificates that rustls's default verifier (webpki) rejects: version 1 certificates, CA
 //! certificates used by servers, critical policies, 1024-bit RSA keys. The same files must work here. This crate is
 //! strict wherever Go is: signatures, dates, issuers, path lengths, names and usages.
 //!
@@ -10,7 +10,7 @@
 //! ```text
 //! certificate   parsing                  verify   builds a chain to a trusted CA
 //! names, hosts  SANs, name constraints   keys     our own certificate and key
-//! signatures    signature verification   client   ties it together for clients
+//! signatures    signature verification   client   client TLS configuration
 //! ```
 
 mod certificate;
@@ -25,10 +25,10 @@ mod rare_keys;
 mod signatures;
 mod verify;
 
-pub use certificate::{Certificate, Usage, significant};
+pub use certificate::{Certificate, Usage, strip_leading_zeros};
 pub use client::{client_config, server_verifier};
 pub use error::{ParseError, VerifyError};
 pub use handshake::{schemes, verify_tls12, verify_tls13};
 pub use keys::{certified_key, signing_key};
 pub use signatures::PublicKey;
-pub use verify::Authorities;
+pub use verify::TrustStore;

@@ -6,7 +6,7 @@ use x509_parser::extensions::{GeneralName, NameConstraints};
 
 use crate::error::{ParseError, malformed};
 
-/// A name, or a subtree of names.
+/// A SAN, or the base of a name constraint subtree.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Name {
     Dns(String),
@@ -19,10 +19,7 @@ pub(crate) enum Name {
 
 impl Name {
     /// Converts the names of the supported kinds, skipping others.
-    ///
-    /// # Errors
-    /// If a name is malformed.
-    pub(crate) fn all(names: &[GeneralName<'_>]) -> Result<Vec<Self>, ParseError> {
+    pub(crate) fn parse_all(names: &[GeneralName<'_>]) -> Result<Vec<Self>, ParseError> {
         let mut supported = Vec::new();
         for name in names {
             supported.push(match name {
@@ -87,38 +84,32 @@ pub(crate) struct Subtrees {
 
 impl Subtrees {
     /// Parses the extension. Also returns whether all of it is supported.
-    ///
-    /// # Errors
-    /// If a subtree is malformed.
-    pub(crate) fn read(constraints: &NameConstraints<'_>) -> Result<(Self, bool), ParseError> {
+    pub(crate) fn parse(constraints: &NameConstraints<'_>) -> Result<(Self, bool), ParseError> {
         let mut is_supported = true;
-        let mut read = |subtrees: &Option<Vec<_>>| {
+        let mut parse = |subtrees: &Option<Vec<_>>| {
             let bases: Vec<_> = subtrees
                 .iter()
                 .flatten()
                 .map(|subtree: &x509_parser::extensions::GeneralSubtree<'_>| subtree.base.clone())
                 .collect();
-            let names = Name::all(&bases)?;
+            let names = Name::parse_all(&bases)?;
             is_supported &= names.len() == bases.len();
-            let is_subtree =
+            let is_valid =
                 |name: &Name| !matches!(name, Name::Ip(bytes) if ![8, 32].contains(&bytes.len()));
-            if names.iter().all(is_subtree) {
+            if names.iter().all(is_valid) {
                 Ok(names)
             } else {
                 Err(malformed("an IP constraint is malformed"))
             }
         };
         let subtrees = Self {
-            permitted: read(&constraints.permitted_subtrees)?,
-            excluded: read(&constraints.excluded_subtrees)?,
+            permitted: parse(&constraints.permitted_subtrees)?,
+            excluded: parse(&constraints.excluded_subtrees)?,
         };
         Ok((subtrees, is_supported))
     }
 
     /// Checks the names of a certificate issued under this CA.
-    ///
-    /// # Errors
-    /// If a name violates the constraints.
     pub(crate) fn check(&self, names: &[Name]) -> Result<(), String> {
         for name in names {
             if name.is_without_domain() {
@@ -129,8 +120,9 @@ impl Subtrees {
             if permitted.peek().is_some() && !permitted.any(|is_in| is_in) {
                 return Err(format!("{name:?} is not permitted by any constraint"));
             }
-            let is_excluded =
-                |subtree: &&Name| name.is_in(subtree) == Some(true) || covers(name, subtree);
+            let is_excluded = |subtree: &&Name| {
+                name.is_in(subtree) == Some(true) || wildcard_matches(name, subtree)
+            };
             if let Some(subtree) = self.excluded.iter().find(is_excluded) {
                 return Err(format!("{name:?} is excluded by {subtree:?}"));
             }
@@ -139,8 +131,7 @@ impl Subtrees {
     }
 }
 
-/// Whether a wildcard matches an excluded name.
-fn covers(name: &Name, excluded: &Name) -> bool {
+fn wildcard_matches(name: &Name, excluded: &Name) -> bool {
     let (Name::Dns(name), Name::Dns(excluded)) = (name, excluded) else {
         return false;
     };
@@ -162,7 +153,7 @@ fn is_in_domain(name: &str, domain: &str) -> bool {
     is_suffix && is_whole_label
 }
 
-/// A URI's host name, or `None` if it has none or an IP address.
+/// A URI's host name, or `None` if the host is missing or is an IP address.
 fn host_of(uri: &str) -> Option<&str> {
     let (_, rest) = uri.split_once("://")?;
     let authority = rest.split(['/', '?', '#']).next()?;
@@ -212,7 +203,7 @@ mod tests {
         }
         assert!(uri("urn:x").is_without_domain());
         assert!(uri("https://10.0.0.1/").is_without_domain());
-        assert!(covers(&dns("*.example"), &dns("a.example")));
-        assert!(!covers(&dns("*.example"), &dns("b.a.example")));
+        assert!(wildcard_matches(&dns("*.example"), &dns("a.example")));
+        assert!(!wildcard_matches(&dns("*.example"), &dns("b.a.example")));
     }
 }

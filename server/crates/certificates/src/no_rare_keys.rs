@@ -1,4 +1,4 @@
-//! A stub for `rare_keys.rs` in builds without that feature.
+//! A stub for `rare_keys.rs` in builds without the `rare-keys` feature.
 
 use std::sync::Arc;
 
@@ -7,14 +7,14 @@ use rustls::pki_types::PrivateKeyDer;
 use rustls::sign::SigningKey;
 
 pub(crate) const SCHEMES: &[SignatureScheme] = &[];
-pub(crate) const KINDS: &str = "RSA of 2048 to 4096 bits, nor ECDSA on P-256 or P-384, nor Ed25519; `make build` produces binaries \
+pub(crate) const KEY_TYPES: &str = "RSA of 2048 to 4096 bits, ECDSA on P-256 or P-384, or Ed25519; `make build` produces binaries \
      that support more key types";
 
-pub(crate) fn read(_key: &PrivateKeyDer<'_>) -> Option<Arc<dyn SigningKey>> {
+pub(crate) fn load(_key: &PrivateKeyDer<'_>) -> Option<Arc<dyn SigningKey>> {
     None
 }
 
-pub(crate) fn has_signed(
+pub(crate) fn verify_signature(
     _algorithm: &[u8],
     _bits: &[u8],
     _scheme: SignatureScheme,

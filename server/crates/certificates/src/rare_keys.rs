@@ -20,23 +20,23 @@ use rustls::{Error, SignatureAlgorithm, SignatureScheme};
 pub(crate) const SCHEMES: &[SignatureScheme] = &[SignatureScheme::ECDSA_NISTP521_SHA512];
 
 /// All supported key types, for error messages.
-pub(crate) const KINDS: &str =
-    "RSA of 1024 bits or more, nor ECDSA on P-256, P-384 or P-521, nor Ed25519";
+pub(crate) const KEY_TYPES: &str =
+    "RSA of 1024 bits or more, ECDSA on P-256, P-384 or P-521, or Ed25519";
 
 /// Smallest RSA key, as in Go.
 const RSA_BITS_MIN: u32 = 1024;
 
-/// Loads a private key if it is of one of these types.
-pub(crate) fn read(key: &PrivateKeyDer<'_>) -> Option<Arc<dyn SigningKey>> {
+/// Loads a private key that ring has rejected.
+pub(crate) fn load(key: &PrivateKeyDer<'_>) -> Option<Arc<dyn SigningKey>> {
     match with_public_key(key) {
         Some(key) => any_supported_type(&key).ok(),
-        None => Some(Arc::new(RareKey::read(key)?)),
+        None => Some(Arc::new(RareKey::load(key)?)),
     }
 }
 
-/// Adds the public key to a P-256 or P-384 private key. Go derives it, but ring requires it in the file.
+/// Adds the public key to a P-256 or P-384 private key. Go derives a missing public key, but ring does not.
 fn with_public_key(key: &PrivateKeyDer<'_>) -> Option<PrivateKeyDer<'static>> {
-    macro_rules! read {
+    macro_rules! load {
         ($curve:ident) => {{
             let key = match key {
                 PrivateKeyDer::Pkcs8(key) => {
@@ -50,12 +50,12 @@ fn with_public_key(key: &PrivateKeyDer<'_>) -> Option<PrivateKeyDer<'static>> {
             key.and_then(|key| key.to_pkcs8_der().ok())
         }};
     }
-    let pkcs8 = read!(p256).or_else(|| read!(p384))?;
+    let pkcs8 = load!(p256).or_else(|| load!(p384))?;
     Some(PrivatePkcs8KeyDer::from(pkcs8.as_bytes().to_vec()).into())
 }
 
-/// Like [`crate::PublicKey::has_signed`]. Returns `None` if the key is not of one of these types.
-pub(crate) fn has_signed(
+/// Like [`crate::PublicKey::verify_signature`]. Returns `None` if the key or scheme is unsupported.
+pub(crate) fn verify_signature(
     algorithm: &[u8],
     bits: &[u8],
     scheme: SignatureScheme,
@@ -121,7 +121,7 @@ enum RareKey {
 }
 
 impl RareKey {
-    fn read(key: &PrivateKeyDer<'_>) -> Option<Self> {
+    fn load(key: &PrivateKeyDer<'_>) -> Option<Self> {
         let rsa = match key {
             PrivateKeyDer::Pkcs1(key) => rsa::PrivateKey::from_pkcs1_der(key.secret_pkcs1_der()),
             PrivateKeyDer::Pkcs8(key) => {
@@ -235,15 +235,18 @@ impl Signer for RareSigner {
 mod tests {
     use super::*;
 
-    /// As `openssl ec -no_public` writes it.
+    /// `openssl ec -no_public` writes such keys.
     #[test]
     fn a_private_key_without_its_public_key_is_loaded() {
-        const NAME_OF_P256: &[u8] = &[0xa0, 10, 6, 8, 0x2a, 0x86, 0x48, 0xce, 0x3d, 3, 1, 7];
+        const P256_OID: &[u8] = &[0xa0, 10, 6, 8, 0x2a, 0x86, 0x48, 0xce, 0x3d, 3, 1, 7];
         let mut key = vec![0x30, 49, 2, 1, 1, 4, 32];
         key.extend([7; 32]);
-        key.extend(NAME_OF_P256);
+        key.extend(P256_OID);
         let key = PrivateKeyDer::Sec1(key.into());
-        assert!(any_supported_type(&key).is_err(), "ring reads it by now");
-        assert!(read(&key).unwrap().public_key().is_some());
+        assert!(
+            any_supported_type(&key).is_err(),
+            "ring now loads this key: remove the workaround"
+        );
+        assert!(load(&key).unwrap().public_key().is_some());
     }
 }

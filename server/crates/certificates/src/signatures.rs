@@ -28,7 +28,7 @@ const CERTIFICATE_ALGORITHMS: [(AlgorithmIdentifier, SignatureScheme); 10] = [
 /// A public key, standalone or from a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PublicKey {
-    /// Contents of its algorithm identifier, which also names the curve.
+    /// Contents of the DER `AlgorithmIdentifier`, which also names the curve.
     pub algorithm: Vec<u8>,
     pub(crate) bits: Vec<u8>,
 }
@@ -36,17 +36,13 @@ pub struct PublicKey {
 /// The signature of a certificate.
 #[derive(Clone, Debug)]
 pub(crate) struct Signature {
-    /// Contents of its algorithm identifier.
+    /// Contents of the DER `AlgorithmIdentifier`.
     pub(crate) algorithm: Vec<u8>,
     pub(crate) signed: Vec<u8>,
     pub(crate) bytes: Vec<u8>,
 }
 
 impl Signature {
-    /// Verifies the signature with this key.
-    ///
-    /// # Errors
-    /// If the algorithm is insecure or unknown, or the signature does not match.
     pub(crate) fn check(&self, key: &PublicKey) -> Result<(), String> {
         // Some CAs add NULL parameters where there should be none, and others omit required ones.
         const NULL: &[u8] = &[5, 0];
@@ -56,7 +52,7 @@ impl Signature {
             .find(|(id, _)| strip_null(id.as_ref()) == strip_null(&self.algorithm))
             .map(|(_, scheme)| *scheme)
             .ok_or("x509: the algorithm of its signature is insecure or unknown (SHA-1 and MD5 are not accepted)")?;
-        if key.has_signed(scheme, &self.signed, &self.bytes) {
+        if key.verify_signature(scheme, &self.signed, &self.bytes) {
             Ok(())
         } else {
             Err("x509: it was not signed by this CA".to_owned())
@@ -67,13 +63,18 @@ impl Signature {
 impl PublicKey {
     /// Verifies a signature over `message`. The curve comes from [`Self::algorithm`], not from the scheme.
     #[must_use]
-    pub fn has_signed(&self, scheme: SignatureScheme, message: &[u8], signature: &[u8]) -> bool {
-        let ring_algorithms = RING.mapping.iter().filter(|(known, _)| *known == scheme);
+    pub fn verify_signature(
+        &self,
+        scheme: SignatureScheme,
+        message: &[u8],
+        signature: &[u8],
+    ) -> bool {
+        let ring_algorithms = RING.mapping.iter().filter(|(offered, _)| *offered == scheme);
         ring_algorithms
             .flat_map(|(_, algorithms)| *algorithms)
             .filter(|algorithm| algorithm.public_key_alg_id().as_ref() == self.algorithm)
             .any(|algorithm| algorithm.verify_signature(&self.bits, message, signature).is_ok())
-            || rare_keys::has_signed(&self.algorithm, &self.bits, scheme, message, signature)
+            || rare_keys::verify_signature(&self.algorithm, &self.bits, scheme, message, signature)
                 .unwrap_or(false)
     }
 }

@@ -3,49 +3,47 @@
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, UnixTime};
 
-use crate::certificate::seconds;
+use crate::certificate::unix_seconds;
 use crate::error::malformed;
 use crate::{Certificate, ParseError, Usage, VerifyError};
 
-/// Maximum candidate issuers per verification. The peer chooses the candidates, and other clients on the thread wait
-/// meanwhile. Go tries 100.
+/// Maximum candidate issuers per verification. Bounds how long a peer can block this thread. Go allows 100.
 const ISSUERS_MAX: usize = 20;
 
 /// A set of trusted CA certificates.
 ///
 /// ```no_run
-/// let trusted = metastore_certificates::Authorities::read(&std::fs::read("ca.crt")?)?;
+/// let trusted = metastore_certificates::TrustStore::from_pem(&std::fs::read("ca.crt")?)?;
 /// # Ok::<_, Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Clone, Debug, Default)]
-pub struct Authorities {
+pub struct TrustStore {
     certificates: Vec<Certificate>,
 }
 
-impl Authorities {
+impl TrustStore {
     /// Parses a PEM bundle.
     ///
     /// # Errors
-    /// If the bundle is empty or has a malformed certificate.
-    pub fn read(pem: &[u8]) -> Result<Self, ParseError> {
+    /// [`ParseError::EmptyBundle`] or [`ParseError::Malformed`]. Fix the bundle.
+    pub fn from_pem(pem: &[u8]) -> Result<Self, ParseError> {
         let mut certificates = Vec::new();
         for certificate in CertificateDer::pem_slice_iter(pem) {
             let certificate = certificate
                 .map_err(|error| malformed(format!("malformed certificate: {error}")))?;
-            certificates.push(Certificate::read(&certificate)?);
+            certificates.push(Certificate::from_der(&certificate)?);
         }
         if certificates.is_empty() {
-            return Err(ParseError::NoAuthority);
+            return Err(ParseError::EmptyBundle);
         }
         Ok(Self { certificates })
     }
 
-    /// The system's CAs, skipping unparsable ones. A minimal image may have none, which only matters if they are
-    /// needed.
+    /// The system's CAs, skipping unparsable ones. May be empty in a minimal container image.
     #[must_use]
-    pub fn of_system() -> Self {
+    pub fn system() -> Self {
         let native = rustls_native_certs::load_native_certs().certs;
-        let certificates = native.iter().flat_map(|der| Certificate::read(der)).collect();
+        let certificates = native.iter().flat_map(|der| Certificate::from_der(der)).collect();
         Self { certificates }
     }
 
@@ -55,19 +53,19 @@ impl Authorities {
     /// A [`VerifyError`] that names the offending certificate. Fail the handshake.
     pub fn verify(
         &self,
-        presented: &CertificateDer<'_>,
+        leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         usage: Usage,
         now: UnixTime,
     ) -> Result<Certificate, VerifyError> {
-        let presented = Certificate::read(presented).map_err(VerifyError::unreadable)?;
+        let leaf = Certificate::from_der(leaf).map_err(VerifyError::from_parse)?;
         let intermediates: Vec<_> = intermediates
             .iter()
-            .map(|der| Certificate::read(der))
+            .map(|der| Certificate::from_der(der))
             .collect::<Result<_, _>>()
-            .map_err(VerifyError::unreadable)?;
-        let mut search = Search {
-            authorities: &self.certificates,
+            .map_err(VerifyError::from_parse)?;
+        let mut builder = ChainBuilder {
+            roots: &self.certificates,
             intermediates: &intermediates,
             usage,
             now,
@@ -75,14 +73,13 @@ impl Authorities {
             hint: None,
             error: None,
         };
-        search.run(&presented)?;
-        Ok(presented)
+        builder.run(&leaf)?;
+        Ok(leaf)
     }
 }
 
-/// The search for a chain.
-struct Search<'a> {
-    authorities: &'a [Certificate],
+struct ChainBuilder<'a> {
+    roots: &'a [Certificate],
     intermediates: &'a [Certificate],
     usage: Usage,
     now: UnixTime,
@@ -93,15 +90,15 @@ struct Search<'a> {
     error: Option<VerifyError>,
 }
 
-impl<'a> Search<'a> {
-    fn run(&mut self, presented: &'a Certificate) -> Result<(), VerifyError> {
-        self.check_validity(presented)?;
-        let is_trusted = self.authorities.iter().any(|known| known.der == presented.der);
+impl<'a> ChainBuilder<'a> {
+    fn run(&mut self, leaf: &'a Certificate) -> Result<(), VerifyError> {
+        self.check_validity(leaf)?;
+        let is_trusted = self.roots.iter().any(|root| root.der == leaf.der);
         let is_found = if is_trusted {
-            // Accepted even if it is not a CA.
-            self.is_usable(&[presented])
+            // A leaf that is in the trust store is accepted even if it is not a CA.
+            self.satisfies_constraints(&[leaf])
         } else {
-            self.extend(&mut vec![presented])
+            self.extend(&mut vec![leaf])
         };
         if is_found {
             return Ok(());
@@ -109,20 +106,20 @@ impl<'a> Search<'a> {
         Err(self.error.take().unwrap_or_else(|| {
             let hint = self.hint.take().unwrap_or_default();
             let reason = format!("certificate signed by unknown authority{hint}");
-            VerifyError::UnknownAuthority(with_subject(presented, &reason))
+            VerifyError::UnknownAuthority(with_subject(leaf, &reason))
         }))
     }
 
     /// Tries to extend the chain from its last certificate to a trusted CA.
     fn extend(&mut self, chain: &mut Vec<&'a Certificate>) -> bool {
         let child = chain[chain.len() - 1];
-        let authorities = self.authorities.iter().map(|known| (known, true));
-        let intermediates = self.intermediates.iter().map(|sent| (sent, false));
-        let mut issuers: Vec<_> = authorities
+        let roots = self.roots.iter().map(|root| (root, true));
+        let intermediates = self.intermediates.iter().map(|issuer| (issuer, false));
+        let mut issuers: Vec<_> = roots
             .chain(intermediates)
             .filter(|(issuer, _)| {
                 issuer.raw_subject == child.raw_issuer
-                    && !chain.iter().any(|known| known.is_same_entity(issuer))
+                    && !chain.iter().any(|link| link.is_same_entity(issuer))
             })
             .collect();
         // Rotated CAs may share a name, so try matching key ids first.
@@ -134,7 +131,7 @@ impl<'a> Search<'a> {
             }
             chain.push(issuer);
             let is_found = if is_trusted {
-                self.is_signed(chain) && self.is_usable(chain)
+                self.is_valid_chain(chain) && self.satisfies_constraints(chain)
             } else {
                 self.extend(chain)
             };
@@ -146,15 +143,15 @@ impl<'a> Search<'a> {
         false
     }
 
-    /// Whether each certificate of a chain is signed by the next one.
+    /// Whether each certificate of a chain is signed by the next one, which must be a valid issuer.
     ///
     /// Verified from the root down: the peer may choose a key that is slow to verify with, so a key is only used once
     /// a trusted one has signed it.
-    fn is_signed(&mut self, chain: &[&Certificate]) -> bool {
-        chain.windows(2).enumerate().rev().all(|(below, pair)| {
+    fn is_valid_chain(&mut self, chain: &[&Certificate]) -> bool {
+        chain.windows(2).enumerate().rev().all(|(path_length, pair)| {
             let (child, issuer) = (pair[0], pair[1]);
-            let is_trusted = below + 2 == chain.len();
-            if let Err(reason) = child.check_signature_of(issuer, is_trusted) {
+            let is_trusted = path_length + 2 == chain.len();
+            if let Err(reason) = child.check_signed_by(issuer, is_trusted) {
                 self.hint.get_or_insert_with(|| {
                     format!(
                         " (possibly because of {reason:?} while trying to verify candidate authority certificate {:?})",
@@ -163,7 +160,7 @@ impl<'a> Search<'a> {
                 });
                 return false;
             }
-            if let Err(error) = self.check_issuer(issuer, below) {
+            if let Err(error) = self.check_issuer(issuer, path_length) {
                 self.error.get_or_insert(error);
                 return false;
             }
@@ -171,11 +168,11 @@ impl<'a> Search<'a> {
         })
     }
 
-    /// Checks an issuer that has `below` intermediates under it.
-    fn check_issuer(&self, issuer: &Certificate, below: usize) -> Result<(), VerifyError> {
+    /// Checks an issuer that has `path_length` intermediates under it.
+    fn check_issuer(&self, issuer: &Certificate, path_length: usize) -> Result<(), VerifyError> {
         self.check_validity(issuer)?;
         match issuer.path_length_max {
-            Some(max) if below > max as usize => Err(VerifyError::Invalid(with_subject(
+            Some(max) if path_length > max as usize => Err(VerifyError::Invalid(with_subject(
                 issuer,
                 "too many intermediates for path length constraint",
             ))),
@@ -190,8 +187,8 @@ impl<'a> Search<'a> {
         if certificate.is_valid_at(self.now) {
             return Ok(());
         }
-        let state = if seconds(self.now) < certificate.not_before {
-            "it is not valid yet; is the clock right?"
+        let state = if unix_seconds(self.now) < certificate.not_before {
+            "it is not valid yet; check the system clock"
         } else {
             "it has expired"
         };
@@ -200,7 +197,7 @@ impl<'a> Search<'a> {
     }
 
     /// Whether the whole chain permits this usage and these names.
-    fn is_usable(&mut self, chain: &[&Certificate]) -> bool {
+    fn satisfies_constraints(&mut self, chain: &[&Certificate]) -> bool {
         let checked = chain.iter().enumerate().try_for_each(|(position, certificate)| {
             if !certificate.allows(self.usage) {
                 let reason = "certificate specifies an incompatible key usage";
@@ -209,10 +206,10 @@ impl<'a> Search<'a> {
             let Some(subtrees) = &certificate.subtrees else {
                 return Ok(());
             };
-            chain[..position].iter().try_for_each(|below| {
-                subtrees.check(&below.names).map_err(|reason| {
+            chain[..position].iter().try_for_each(|child| {
+                subtrees.check(&child.names).map_err(|reason| {
                     let message = "a root or intermediate certificate is not authorized to sign for this name";
-                    with_subject(below, &format!("{message}: {reason}"))
+                    with_subject(child, &format!("{message}: {reason}"))
                 })
             })
         });
@@ -224,7 +221,6 @@ impl<'a> Search<'a> {
     }
 }
 
-/// Adds the certificate's subject to an error message.
 fn with_subject(certificate: &Certificate, reason: &str) -> String {
     format!("{reason} (the certificate of {:?})", certificate.subject)
 }
@@ -237,12 +233,12 @@ impl Certificate {
 
     /// Whether this certificate's authority key id differs from the key id of `issuer`.
     fn has_different_key_id(&self, issuer: &Self) -> bool {
-        let (expected, key) = (&self.issuer_key_id, &issuer.key_id);
+        let (expected, key) = (&self.authority_key_id, &issuer.subject_key_id);
         expected.is_some() && key.is_some() && expected != key
     }
 
     /// Checks that `issuer` may sign certificates and has signed this one.
-    fn check_signature_of(&self, issuer: &Self, is_trusted: bool) -> Result<(), String> {
+    fn check_signed_by(&self, issuer: &Self, is_trusted: bool) -> Result<(), String> {
         // A version 1 certificate has no extensions, so it is only a CA if it is trusted as one.
         let is_ca = issuer.is_ca.unwrap_or(is_trusted && issuer.is_pre_v3);
         if !is_ca || !issuer.may_sign_certificates {
@@ -259,7 +255,7 @@ mod tests {
     use super::*;
 
     /// A CA with this name, signed by `issuer` or self-signed.
-    fn authority(
+    fn new_ca(
         name: &str,
         issuer: Option<&Issuer<'_, KeyPair>>,
     ) -> (Issuer<'static, KeyPair>, CertificateDer<'static>) {
@@ -276,47 +272,47 @@ mod tests {
         (Issuer::new(params, key), der)
     }
 
-    fn trusting(certificates: &[CertificateDer<'_>]) -> Authorities {
-        let certificates = certificates.iter().map(|der| Certificate::read(der));
-        Authorities { certificates: certificates.collect::<Result<_, _>>().expect("certificates") }
+    fn trust_store(certificates: &[CertificateDer<'_>]) -> TrustStore {
+        let certificates = certificates.iter().map(|der| Certificate::from_der(der));
+        TrustStore { certificates: certificates.collect::<Result<_, _>>().expect("certificates") }
     }
 
     fn verify(
-        trusted: &Authorities,
-        presented: &CertificateDer<'_>,
+        trusted: &TrustStore,
+        leaf: &CertificateDer<'_>,
         sent: &[CertificateDer<'_>],
     ) -> Result<(), String> {
         trusted
-            .verify(presented, sent, Usage::Client, UnixTime::now())
+            .verify(leaf, sent, Usage::Client, UnixTime::now())
             .map(drop)
             .map_err(|error| error.to_string())
     }
 
     /// The peer chooses the keys it sends, and slow ones would stall all clients.
     #[test]
-    fn a_key_that_no_authority_has_signed_is_not_used() {
-        let (_, trusted) = authority("trusted", None);
-        let (untrusted, sent) = authority("stranger", None);
-        let (same_name, _) = authority("stranger", None);
-        let trusted = trusting(&[trusted]);
+    fn an_untrusted_key_is_never_used_for_verification() {
+        let (_, trusted) = new_ca("trusted", None);
+        let (untrusted, sent) = new_ca("untrusted", None);
+        let (same_name, _) = new_ca("untrusted", None);
+        let trusted = trust_store(&[trusted]);
         for issuer in [untrusted, same_name] {
-            let (_, presented) = authority("client", Some(&issuer));
-            let message = verify(&trusted, &presented, std::slice::from_ref(&sent));
+            let (_, leaf) = new_ca("client", Some(&issuer));
+            let message = verify(&trusted, &leaf, std::slice::from_ref(&sent));
             let message = message.expect_err("it is not trusted");
-            // That hint would show that the key was used.
+            // This hint appears only after a signature check has failed.
             assert!(!message.contains("possibly because"), "{message}");
         }
     }
 
     #[test]
     fn cas_with_the_same_name_are_distinguished_by_key() {
-        let known: Vec<_> = (0..2 * ISSUERS_MAX).map(|_| authority("authority", None)).collect();
-        let certificates: Vec<_> = known.iter().map(|(_, der)| der.clone()).collect();
-        let trusted = trusting(&certificates);
-        for (issuer, _) in [&known[0], &known[ISSUERS_MAX], &known[2 * ISSUERS_MAX - 1]] {
-            let (intermediate, sent) = authority("between", Some(issuer));
-            let (_, presented) = authority("client", Some(&intermediate));
-            assert_eq!(verify(&trusted, &presented, &[sent]), Ok(()));
+        let roots: Vec<_> = (0..2 * ISSUERS_MAX).map(|_| new_ca("authority", None)).collect();
+        let certificates: Vec<_> = roots.iter().map(|(_, der)| der.clone()).collect();
+        let trusted = trust_store(&certificates);
+        for (issuer, _) in [&roots[0], &roots[ISSUERS_MAX], &roots[2 * ISSUERS_MAX - 1]] {
+            let (intermediate, sent) = new_ca("intermediate", Some(issuer));
+            let (_, leaf) = new_ca("client", Some(&intermediate));
+            assert_eq!(verify(&trusted, &leaf, &[sent]), Ok(()));
         }
     }
 }

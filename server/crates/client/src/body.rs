@@ -14,44 +14,44 @@ use tonic::Status;
 use tonic::body::Body;
 
 /// A request's messages, replayable for each endpoint tried.
-pub struct Messages(Arc<Mutex<Source>>);
+pub struct ReplayBuffer(Arc<Mutex<Source>>);
 
 struct Source {
     /// Messages already read, buffered until an endpoint responds.
-    read: Vec<Bytes>,
-    rest: Body,
+    buffered: Vec<Bytes>,
+    unread: Body,
     has_response: bool,
     /// The attempt that is currently allowed to read.
-    reader: usize,
+    attempt: usize,
     has_started: bool,
 }
 
-impl Messages {
+impl ReplayBuffer {
     pub fn new(body: Body) -> Self {
         Self(Arc::new(Mutex::new(Source {
-            read: Vec::new(),
-            rest: body,
+            buffered: Vec::new(),
+            unread: body,
             has_response: false,
-            reader: 0,
+            attempt: 0,
             has_started: false,
         })))
     }
 
-    /// Returns a body that replays all messages. The previous attempt gets no more.
-    pub fn for_next_endpoint(&self) -> Body {
+    /// Returns a body that replays all messages. Further reads by the previous attempt fail.
+    pub fn next_attempt(&self) -> Body {
         let mut source = self.0.lock();
-        source.reader += 1;
+        source.attempt += 1;
         source.has_started = false;
-        let reader = source.reader;
+        let attempt = source.attempt;
         drop(source);
-        Body::new(Replay { source: Arc::clone(&self.0), reader, position: 0 })
+        Body::new(Replay { source: Arc::clone(&self.0), attempt, position: 0 })
     }
 
     /// Cancels the current attempt unless it has started reading. Returns whether it was cancelled.
     pub fn cancel_if_unsent(&self) -> bool {
         let mut source = self.0.lock();
         if !source.has_started {
-            source.reader += 1;
+            source.attempt += 1;
         }
         !source.has_started
     }
@@ -65,7 +65,7 @@ impl Messages {
 /// Replays a request's messages from the start.
 struct Replay {
     source: Arc<Mutex<Source>>,
-    reader: usize,
+    attempt: usize,
     position: usize,
 }
 
@@ -79,20 +79,20 @@ impl HttpBody for Replay {
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let this = self.get_mut();
         let source = &mut *this.source.lock();
-        if source.reader != this.reader {
-            return Poll::Ready(Some(Err(Status::cancelled("recalled"))));
+        if source.attempt != this.attempt {
+            return Poll::Ready(Some(Err(Status::cancelled("the attempt was cancelled"))));
         }
         source.has_started = true;
-        if let Some(message) = source.read.get(this.position) {
+        if let Some(message) = source.buffered.get(this.position) {
             this.position += 1;
             return Poll::Ready(Some(Ok(Frame::data(message.clone()))));
         }
-        let frame = ready!(Pin::new(&mut source.rest).poll_frame(context));
+        let frame = ready!(Pin::new(&mut source.unread).poll_frame(context));
         if !source.has_response
             && let Some(Ok(frame)) = &frame
             && let Some(message) = frame.data_ref()
         {
-            source.read.push(message.clone());
+            source.buffered.push(message.clone());
             this.position += 1;
         }
         Poll::Ready(frame)
@@ -100,7 +100,7 @@ impl HttpBody for Replay {
 
     fn is_end_stream(&self) -> bool {
         let source = self.source.lock();
-        self.position == source.read.len() && source.rest.is_end_stream()
+        self.position == source.buffered.len() && source.unread.is_end_stream()
     }
 }
 
@@ -111,7 +111,7 @@ pub struct ResponseFrames {
 }
 
 impl ResponseFrames {
-    /// `has_status`: the status was in the headers.
+    /// Set `has_status` if the headers already carried the status (a trailers-only response).
     pub const fn new(body: Body, has_status: bool) -> Self {
         Self { body, has_status }
     }
@@ -153,7 +153,7 @@ pub fn responses(response: Response<Body>) -> Responses {
 /// Encodes a status as trailers.
 ///
 /// # Errors
-/// If the status cannot be encoded as header values.
+/// `Internal` if the status cannot be encoded as header values. Fail the stream with it.
 pub fn trailers(status: &Status) -> Result<HeaderMap, Status> {
     let mut trailers = HeaderMap::new();
     status.add_header(&mut trailers)?;
@@ -182,22 +182,22 @@ mod tests {
 
     #[tokio::test]
     async fn each_endpoint_gets_all_messages() {
-        let messages = Messages::new(body(&["a", "b", "c"]));
-        let mut unread = messages.for_next_endpoint();
+        let messages = ReplayBuffer::new(body(&["a", "b", "c"]));
+        let mut unread = messages.next_attempt();
         assert!(messages.cancel_if_unsent() && messages.cancel_if_unsent());
         assert!(next(&mut unread).await.expect("an error").is_err());
-        assert!(messages.cancel_if_unsent(), "it got nothing");
-        let mut first = messages.for_next_endpoint();
+        assert!(messages.cancel_if_unsent(), "nothing was sent");
+        let mut first = messages.next_attempt();
         assert_eq!(next(&mut first).await.expect("one").expect("a"), "a");
         assert!(!messages.cancel_if_unsent());
-        let mut second = messages.for_next_endpoint();
+        let mut second = messages.next_attempt();
         assert!(next(&mut first).await.expect("an error").is_err());
         assert_eq!(next(&mut second).await.expect("one").expect("a"), "a");
         assert_eq!(next(&mut second).await.expect("one").expect("b"), "b");
         messages.stop_buffering();
         assert_eq!(next(&mut second).await.expect("one").expect("c"), "c");
         assert!(next(&mut second).await.is_none());
-        assert_eq!(messages.0.lock().read, ["a", "b"]);
+        assert_eq!(messages.0.lock().buffered, ["a", "b"]);
     }
 
     #[tokio::test]

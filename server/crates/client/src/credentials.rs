@@ -1,4 +1,4 @@
-//! Credentials of a client, and when it needs a new token.
+//! Client credentials and detection of rejected tokens.
 
 use std::path::PathBuf;
 
@@ -29,7 +29,7 @@ pub enum Credentials {
 
 impl Credentials {
     /// Builds the login request, or returns `None` if there is no password.
-    pub(crate) async fn login(&self) -> Result<Option<AuthenticateRequest>, Status> {
+    pub(crate) async fn login_request(&self) -> Result<Option<AuthenticateRequest>, Status> {
         let (name, password) = match self {
             Self::Token(_) => return Ok(None),
             Self::Password { user, password } => (user, password.clone()),

@@ -17,7 +17,7 @@ use tokio_util::io::{InspectReader, InspectWriter};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use crate::body::{Messages, ResponseFrames, responses, trailers};
+use crate::body::{ReplayBuffer, ResponseFrames, responses, trailers};
 use crate::options::DialOptions;
 
 /// Why a client cannot be created or cannot connect.
@@ -40,20 +40,19 @@ pub enum DialError {
     Connect(String, metastore_network::channel::ChannelError),
 }
 
-/// `TCP_USER_TIMEOUT`. A dead machine acknowledges nothing, whereas one with a stalled process still does.
-const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(5);
-/// `TCP_NOTSENT_LOWAT`. Without it, a large request would appear sent long before it is.
+/// Detects a dead host. A stalled process does not trigger this timeout, because its kernel still sends ACKs.
+const TCP_USER_TIMEOUT: Duration = Duration::from_secs(5);
+/// `TCP_NOTSENT_LOWAT`. Limits kernel buffering, so that the count of sent bytes reflects real progress.
 const UNSENT_BYTES_MAX: u32 = 64 * 1024;
 /// How often a failed endpoint is probed.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// Timeout for a probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Receiving this much within a timeout counts as progress. Pings alone stay far below it.
 const PROGRESS_BYTES_MIN: usize = 16 * 1024;
 
 /// Awaits `response` until a full `timeout` passes without progress. On a slow link, a response may be queued behind
 /// large ones.
-pub async fn while_receiving<T>(
+pub async fn with_idle_timeout<T>(
     timeout: Duration,
     received_bytes: impl Fn() -> usize,
     response: impl Future<Output = T>,
@@ -102,7 +101,7 @@ impl Endpoint {
                 .keep_alive_timeout(options.keepalive_timeout)
                 .keep_alive_while_idle(options.pings_while_idle);
         }
-        let dial_target = target.clone().offering(&["h2"]);
+        let dial_target = target.clone().with_alpn(&["h2"]);
         let [received_bytes, sent_bytes] = [(); 2].map(|()| Arc::new(AtomicUsize::new(0)));
         let counts = [received_bytes.clone(), sent_bytes.clone()].map(|counter| {
             move |bytes: &[u8]| {
@@ -158,7 +157,7 @@ impl Endpoint {
         });
     }
 
-    /// Connects if necessary, and returns whether it responds. Any response will do.
+    /// Connects if necessary, and returns whether the endpoint responds, even with an error.
     pub async fn probe(&self) -> bool {
         let probe = request(rpc::HEALTH_CHECK.path(), &HeaderMap::new(), Body::empty());
         matches!(tokio::time::timeout(PROBE_TIMEOUT, self.connection.send(probe)).await, Ok(Ok(_)))
@@ -188,7 +187,7 @@ impl Endpoint {
             return Ok(Response::from_parts(parts, Body::new(body)));
         }
         if is_renewal {
-            // Its stream stays open, so the first message is the whole response.
+            // The keep-alive stream stays open, so treat its first message as the whole response.
             let mut responses = responses(Response::new(Body::new(body)));
             let ended = || Err(Status::unavailable("the renewal ended without a response"));
             let message = responses.next_message().await.unwrap_or_else(ended)?;
@@ -210,7 +209,7 @@ impl Endpoint {
         timeout: Option<Duration>,
         request: Request<Body>,
         is_unary: bool,
-        messages: &Messages,
+        messages: &ReplayBuffer,
         can_fail_over: bool,
     ) -> Result<Response<Body>, Status> {
         let is_renewal = is_renewal(&request, is_unary);
@@ -220,16 +219,16 @@ impl Endpoint {
         };
         tokio::pin!(response);
         let before = self.received_bytes();
-        let in_time = if is_renewal {
+        let completed = if is_renewal {
             // The lease would expire while its renewal waits behind large responses.
             tokio::time::timeout(timeout, &mut response).await.ok()
         } else {
-            while_receiving(timeout, || self.received_bytes(), &mut response).await
+            with_idle_timeout(timeout, || self.received_bytes(), &mut response).await
         };
-        if let Some(response) = in_time {
+        if let Some(response) = completed {
             return response;
         }
-        // Do not fail the watches of an endpoint that is merely busy.
+        // Do not mark a merely busy endpoint as failed: that would end its watches.
         if !is_renewal || self.received_bytes() - before < PROGRESS_BYTES_MIN {
             self.mark_failed();
         }
@@ -264,9 +263,9 @@ pub fn request(path: &str, headers: &HeaderMap, body: Body) -> Request<Body> {
 pub struct Target {
     /// `host:port`, or the path of a socket.
     address: String,
-    is_socket: bool,
+    is_unix: bool,
     tls: Option<ClientTls>,
-    /// The server name in requests.
+    /// The HTTP `:authority` of requests.
     pub authority: String,
 }
 
@@ -280,26 +279,26 @@ impl Target {
             ("https" | "unixs" | "", tls) => tls.clone(),
             (other, _) => return Err(DialError::Scheme(name.to_owned(), other.to_owned())),
         };
-        let is_socket = scheme.starts_with("unix");
-        let address = if is_socket {
+        let is_unix = scheme.starts_with("unix");
+        let address = if is_unix {
             rest.to_owned()
         } else {
             rest.split('/').next().unwrap_or_default().to_owned()
         };
-        if !is_socket && address.rsplit_once(':').is_none() {
+        if !is_unix && address.rsplit_once(':').is_none() {
             return Err(DialError::NoPort(name.to_owned()));
         }
         Ok(Self {
-            authority: if is_socket { "localhost".to_owned() } else { address.clone() },
+            authority: if is_unix { "localhost".to_owned() } else { address.clone() },
             address,
-            is_socket,
+            is_unix,
             tls,
         })
     }
 
     /// Offers these protocols by ALPN.
-    pub fn offering(mut self, protocols: &[&str]) -> Self {
-        self.tls = self.tls.map(|tls| tls.offering(protocols));
+    pub fn with_alpn(mut self, protocols: &[&str]) -> Self {
+        self.tls = self.tls.map(|tls| tls.with_alpn(protocols));
         self
     }
 
@@ -313,9 +312,9 @@ impl Target {
     /// Connects. The caller is responsible for the timeout.
     ///
     /// # Errors
-    /// If the connection or the TLS handshake fails.
+    /// An I/O error if connecting or the TLS handshake fails. Try another endpoint.
     pub async fn connect(&self) -> io::Result<BoxedStream> {
-        let stream: BoxedStream = if self.is_socket {
+        let stream: BoxedStream = if self.is_unix {
             Box::new(UnixStream::connect(&self.address).await?)
         } else {
             let stream = dial::connect_through_proxy(&self.address).await?;
@@ -323,7 +322,7 @@ impl Target {
             #[cfg(target_os = "linux")]
             {
                 let socket = socket2::SockRef::from(&stream);
-                socket.set_tcp_user_timeout(Some(UNACKNOWLEDGED_MAX))?;
+                socket.set_tcp_user_timeout(Some(TCP_USER_TIMEOUT))?;
                 socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX)?;
             }
             Box::new(stream)

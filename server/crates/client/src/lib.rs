@@ -6,7 +6,7 @@
 //!
 //! An unresponsive endpoint is tried last until it recovers. A request fails over to the next endpoint if it was never
 //! sent, or if a learner or leaderless member rejected it. Idempotent requests are also retried when the response is
-//! lost. A lost write may have been executed, so it is never retried. clientv3 does the same.
+//! lost. As in clientv3, a write whose response is lost is never retried, because it may have been executed.
 
 mod body;
 mod credentials;
@@ -48,8 +48,8 @@ pub use credentials::{Credentials, needs_login};
 pub use endpoint::DialError;
 pub use options::DialOptions;
 
-use body::{Messages, responses};
-use endpoint::{Endpoint, request, while_receiving};
+use body::{ReplayBuffer, responses};
+use endpoint::{Endpoint, request, with_idle_timeout};
 
 /// Backoff between rounds over all endpoints, as in clientv3.
 const RETRY_BACKOFF: Duration = Duration::from_millis(25);
@@ -62,11 +62,9 @@ const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum retries after `AuthOldRevision`.
 const OLD_REVISION_RETRIES_MAX: u32 = 10;
 /// grpc-go's error prefix for a request that was never sent.
-const UNSENT: &str = "connection error: desc = \"transport: Error while dialing: ";
-/// Header that makes a leaderless member reject the request immediately instead of holding it until a leader is
-/// elected.
+const UNSENT_PREFIX: &str = "connection error: desc = \"transport: Error while dialing: ";
+/// Header that makes a leaderless member reject the request immediately instead of waiting for an election.
 const REQUIRE_LEADER: &str = "hasleader";
-/// Header with the client's API version.
 const API_VERSION: &str = "client-api-version";
 /// End-to-end headers, which a proxy forwards. All others are hop-by-hop.
 const FORWARDED_HEADERS: [&str; 5] =
@@ -88,11 +86,11 @@ pub fn forwarded(headers: &HeaderMap) -> HeaderMap {
 
 /// Whether the request failed before any endpoint started reading it, and so had no effect.
 pub fn is_unsent(status: &Status) -> bool {
-    status.message().starts_with(UNSENT)
+    status.message().starts_with(UNSENT_PREFIX)
 }
 
 /// A response, and the endpoint that sent it.
-type Routed = Result<(Response<Body>, Arc<Endpoint>), Status>;
+type RouteResult = Result<(Response<Body>, Arc<Endpoint>), Status>;
 
 /// A client for a cluster. Also usable as the transport of tonic's generated clients. Clones share connections.
 ///
@@ -113,7 +111,7 @@ struct Shared {
     /// The round-robin position.
     next_endpoint: AtomicUsize,
     token: Mutex<Option<HeaderValue>>,
-    /// Serializes logins, which are expensive for the cluster. The value is whether one has got a response.
+    /// Serializes logins, which are expensive for the cluster. The value is whether a login has completed.
     login: tokio::sync::Mutex<bool>,
 }
 
@@ -121,14 +119,14 @@ impl Cluster {
     /// Creates a client for these endpoints (URLs or `host:port`). Connects lazily.
     ///
     /// # Errors
-    /// If an endpoint or the token is invalid.
+    /// A [`DialError`] if an endpoint or the token is invalid. Fix the configuration.
     pub fn new(endpoints: &[String], options: DialOptions) -> Result<Self, DialError> {
         let token = match &options.credentials {
-            Some(Credentials::Token(token)) => Some(header_of(token)?),
+            Some(Credentials::Token(token)) => Some(token_header(token)?),
             _ => None,
         };
         Ok(Self(Arc::new(Shared {
-            endpoints: ArcSwap::from_pointee(open(endpoints, &options)?),
+            endpoints: ArcSwap::from_pointee(new_endpoints(endpoints, &options)?),
             options,
             next_endpoint: AtomicUsize::new(0),
             token: Mutex::new(token),
@@ -139,13 +137,13 @@ impl Cluster {
     /// Replaces the endpoints. Those that remain keep their connections.
     ///
     /// # Errors
-    /// If an endpoint is invalid. The old endpoints stay in use.
+    /// A [`DialError`] if an endpoint is invalid. The old endpoints stay in use.
     pub fn replace_endpoints(&self, names: &[String]) -> Result<(), DialError> {
         let before = self.0.endpoints.load_full();
-        let mut endpoints = open(names, &self.0.options)?;
+        let mut endpoints = new_endpoints(names, &self.0.options)?;
         for endpoint in &mut endpoints {
-            if let Some(known) = before.iter().find(|known| known.name == endpoint.name) {
-                *endpoint = Arc::clone(known);
+            if let Some(old) = before.iter().find(|old| old.name == endpoint.name) {
+                *endpoint = Arc::clone(old);
             }
         }
         self.0.endpoints.store(Arc::new(endpoints));
@@ -155,10 +153,10 @@ impl Cluster {
     /// Connects to the first reachable endpoint.
     ///
     /// # Errors
-    /// If none is reachable, the error of the last one tried.
+    /// [`DialError::Connect`] of the last endpoint tried, which is safe to retry, or [`DialError::NoEndpoint`].
     pub async fn connect(&self) -> Result<(), DialError> {
         let mut last_error = DialError::NoEndpoint;
-        for endpoint in self.in_order(None) {
+        for endpoint in self.endpoints_by_preference(None) {
             match endpoint.connection.open().await {
                 Ok(_) => {
                     endpoint.has_failed.store(false, Ordering::Relaxed);
@@ -180,11 +178,11 @@ impl Cluster {
     /// Opens a connection for plain HTTP to any endpoint. Returns it with its `host:port`.
     ///
     /// # Errors
-    /// If no endpoint is reachable, the error of the last one tried.
+    /// The I/O error of the last endpoint tried, if none is reachable. Safe to retry.
     pub async fn connect_http(&self) -> io::Result<(BoxedStream, String)> {
         let mut last_error = io::Error::other("no endpoint");
-        for endpoint in self.in_order(None) {
-            let target = endpoint.target.clone().offering(&["http/1.1"]);
+        for endpoint in self.endpoints_by_preference(None) {
+            let target = endpoint.target.clone().with_alpn(&["http/1.1"]);
             match tokio::time::timeout(self.0.options.dial_timeout, target.connect()).await {
                 Ok(Ok(stream)) => return Ok((stream, target.authority)),
                 Ok(Err(error)) => last_error = error,
@@ -194,8 +192,8 @@ impl Cluster {
         Err(last_error)
     }
 
-    /// The endpoints in the order to try them, starting with `first`.
-    fn in_order(&self, first: Option<&str>) -> Vec<Arc<Endpoint>> {
+    /// The endpoints in the order to try them, starting with `preferred`.
+    fn endpoints_by_preference(&self, preferred: Option<&str>) -> Vec<Arc<Endpoint>> {
         let endpoints = self.0.endpoints.load();
         let start = if self.0.options.round_robin {
             self.0.next_endpoint.fetch_add(1, Ordering::Relaxed)
@@ -206,21 +204,21 @@ impl Cluster {
             .map(|step| Arc::clone(&endpoints[(start.wrapping_add(step)) % endpoints.len()]))
             .collect();
         order.sort_by_key(|endpoint| {
-            let is_later = first.is_some_and(|name| endpoint.name != name);
+            let is_fallback = preferred.is_some_and(|name| endpoint.name != name);
             let has_failed = endpoint.has_failed.load(Ordering::Relaxed);
             let is_busy = endpoint.is_busy.load(Ordering::Relaxed);
-            (is_later, has_failed, is_busy)
+            (is_fallback, has_failed, is_busy)
         });
         order
     }
 
-    /// The healthy endpoints that are not serving a watch, or all endpoints if there are none.
+    /// The healthy endpoints that are not serving a watch, or all endpoints if none qualifies.
     pub fn spare_endpoints(&self) -> Vec<String> {
         let is_spare = |endpoint: &Arc<Endpoint>| {
             !endpoint.has_failed.load(Ordering::Relaxed)
                 && Arc::strong_count(&endpoint.watches) == 1
         };
-        let mut endpoints = self.in_order(None);
+        let mut endpoints = self.endpoints_by_preference(None);
         if endpoints.iter().any(is_spare) {
             endpoints.retain(is_spare);
         }
@@ -228,7 +226,7 @@ impl Cluster {
         names.collect()
     }
 
-    /// Tries this endpoint last. An empty name restores round robin.
+    /// Deprioritizes this endpoint, replacing any earlier choice. An empty name clears the choice.
     pub fn avoid(&self, name: &str) {
         for endpoint in self.0.endpoints.load().iter() {
             endpoint.is_busy.store(endpoint.name == name, Ordering::Relaxed);
@@ -244,6 +242,7 @@ impl Cluster {
     ///
     /// # Errors
     /// The cluster's status, `Unavailable` if no endpoint responded, or `ResourceExhausted` if a message is too large.
+    /// A write may have been executed unless [`is_unsent`] holds.
     pub async fn unary(
         &self,
         path: &str,
@@ -281,13 +280,13 @@ impl Cluster {
         self.invoke_at(None, path, message).await
     }
 
-    /// Like [`Self::invoke`], but tries `first` first, without a failover timeout.
+    /// Like [`Self::invoke`], but tries `preferred` first, without a failover timeout.
     ///
     /// # Errors
-    /// The cluster's status, `Unavailable` if no endpoint responded, or `Internal` if the response is malformed.
+    /// The cluster's status, `Unavailable` or `Internal`. A write may have been executed unless [`is_unsent`] holds.
     pub async fn invoke_at<Req, Resp>(
         &self,
-        first: Option<&str>,
+        preferred: Option<&str>,
         path: &str,
         message: &Req,
     ) -> Result<Resp, Status>
@@ -296,24 +295,23 @@ impl Cluster {
         Resp: Message + Default,
     {
         let request = request(path, &HeaderMap::new(), one_message(message));
-        let timeout = self.0.options.failover_timeout.filter(|_| first.is_none());
-        decode(self.send_unary(first, timeout, request).await?)
+        let timeout = self.0.options.failover_timeout.filter(|_| preferred.is_none());
+        decode(self.send_unary(preferred, timeout, request).await?)
     }
 
-    /// Awaits `response` with an idle timeout. Returns `None` if the cluster sends almost nothing for a full
-    /// `timeout`.
-    pub async fn while_receiving<T>(
+    /// Awaits `response` with an idle timeout. Returns `None` if less than 16 KiB arrives within a `timeout`.
+    pub async fn with_idle_timeout<T>(
         &self,
         timeout: Duration,
         response: impl Future<Output = T>,
     ) -> Option<T> {
         let endpoints = self.0.endpoints.load_full();
         let received_bytes = || endpoints.iter().map(|endpoint| endpoint.received_bytes()).sum();
-        while_receiving(timeout, received_bytes, response).await
+        with_idle_timeout(timeout, received_bytes, response).await
     }
 
     /// Like [`Self::invoke`], for a request that cannot fail over once sent. Returns `None` if its endpoint transfers
-    /// almost nothing for a full `timeout`.
+    /// less than 16 KiB within a `timeout`.
     pub async fn write<Req, Resp>(
         &self,
         timeout: Duration,
@@ -334,7 +332,7 @@ impl Cluster {
                 .map_or(0, |(endpoint, before)| endpoint.transferred_bytes() - before)
         };
         let response = self.send_unary(None, self.0.options.failover_timeout, request);
-        let response = while_receiving(timeout, bytes, response).await?;
+        let response = with_idle_timeout(timeout, bytes, response).await?;
         Some(response.and_then(decode))
     }
 
@@ -358,11 +356,11 @@ impl Cluster {
     /// Sends a request and returns its single response message.
     async fn send_unary(
         &self,
-        first: Option<&str>,
+        preferred: Option<&str>,
         timeout: Option<Duration>,
         request: Request<Body>,
     ) -> Result<Bytes, Status> {
-        let (response, _) = self.send(first, timeout, request, true).await?;
+        let (response, _) = self.send(preferred, timeout, request, true).await?;
         responses(response).single_message().await
     }
 
@@ -375,22 +373,22 @@ impl Cluster {
         headers: &HeaderMap,
         create: WatchCreateRequest,
     ) -> Result<ClusterWatch, Status> {
-        let (body, until_dropped) = open_stream(&WatchRequest::create(create));
+        let (body, keep_open) = open_stream(&WatchRequest::create(create));
         let request = request(rpc::WATCH.path(), headers, body);
         let timeout = self.0.options.failover_timeout;
         let (response, endpoint) = self.send(None, timeout, request, false).await?;
         Ok(ClusterWatch {
             responses: responses(response),
-            _counted: Arc::clone(&endpoint.watches),
+            _watch_ref: Arc::clone(&endpoint.watches),
             endpoint: (self.endpoint_count() > 1).then_some(endpoint),
-            _until_dropped: until_dropped,
+            _keep_open: keep_open,
         })
     }
 
     /// Opens a server-streaming or bidirectional call.
     ///
     /// # Errors
-    /// The cluster's status, or `Unavailable` if no endpoint responded.
+    /// The cluster's status, or `Unavailable` if no endpoint responded. Reopen the stream if the RPC is idempotent.
     pub async fn stream(
         &self,
         path: &str,
@@ -406,7 +404,7 @@ impl Cluster {
     /// Gets a token if a password is configured and authentication is enabled. Requests also do this on demand.
     ///
     /// # Errors
-    /// `InvalidArgument` if the password is wrong, or `Unavailable` if no endpoint responded.
+    /// `InvalidArgument` for a wrong password, `Unknown` for an unreadable password file, or `Unavailable` (retry).
     pub async fn log_in(&self) -> Result<(), Status> {
         let token = self.0.token.lock().clone();
         self.renew_token(&token).await?;
@@ -418,34 +416,33 @@ impl Cluster {
         let Some(credentials) = &self.0.options.credentials else {
             return Ok(false);
         };
-        let Some(login) = credentials.login().await? else {
+        let Some(login) = credentials.login_request().await? else {
             return Ok(false);
         };
-        let mut has_response = self.0.login.lock().await;
+        let mut has_logged_in = self.0.login.lock().await;
         if *self.0.token.lock() != *old {
             return Ok(true);
         }
         let path = rpc::AUTHENTICATE.path();
         let request = request(path, &HeaderMap::new(), one_message(&login));
         let (parts, body) = request.into_parts();
-        let messages = Messages::new(body);
+        let messages = ReplayBuffer::new(body);
         let routed = self.route(None, self.0.options.failover_timeout, &parts, &messages, true);
         let routed = tokio::time::timeout(LOGIN_TIMEOUT, routed).await;
-        let routed =
-            routed.unwrap_or_else(|_| Err(Status::unavailable("no response to the login")));
+        let routed = routed.unwrap_or_else(|_| Err(Status::unavailable("the login timed out")));
         let response = match routed {
             Ok((response, _)) => response,
             Err(status) if EtcdError::AuthNotEnabled.matches(&status) => {
-                *has_response = true;
+                *has_logged_in = true;
                 return Ok(false);
             }
             Err(status) => return Err(status),
         };
         let response: AuthenticateResponse = decode(responses(response).single_message().await?)?;
         let token =
-            header_of(&response.token).map_err(|error| Status::internal(error.to_string()))?;
+            token_header(&response.token).map_err(|error| Status::internal(error.to_string()))?;
         *self.0.token.lock() = Some(token);
-        *has_response = true;
+        *has_logged_in = true;
         Ok(true)
     }
 
@@ -453,13 +450,13 @@ impl Cluster {
     /// response and treats a truncated one as lost. Otherwise returns as soon as the stream starts.
     fn send<'a>(
         &'a self,
-        first: Option<&'a str>,
+        preferred: Option<&'a str>,
         timeout: Option<Duration>,
         request: Request<Body>,
         is_unary: bool,
-    ) -> BoxFuture<'a, Routed> {
+    ) -> BoxFuture<'a, RouteResult> {
         let (mut parts, body) = request.into_parts();
-        let messages = Messages::new(body);
+        let messages = ReplayBuffer::new(body);
         async move {
             // Without a token, the cluster would identify the user by the certificate.
             let may_log_in = self.0.options.credentials.is_some() && self.0.token.lock().is_none();
@@ -473,7 +470,7 @@ impl Cluster {
                 if let Some(token) = &token {
                     parts.headers.insert("token", token.clone());
                 }
-                let routed = self.route(first, timeout, &parts, &messages, is_unary);
+                let routed = self.route(preferred, timeout, &parts, &messages, is_unary);
                 match routed.await {
                     Err(status)
                         if !has_renewed
@@ -500,23 +497,23 @@ impl Cluster {
     /// Tries each endpoint in turn, following the retry policy at the top of this file.
     async fn route(
         &self,
-        first: Option<&str>,
+        preferred: Option<&str>,
         timeout: Option<Duration>,
         parts: &Parts,
-        messages: &Messages,
+        messages: &ReplayBuffer,
         is_unary: bool,
-    ) -> Routed {
+    ) -> RouteResult {
         let path = parts.uri.path();
         let may_retry = is_idempotent(path);
         let deadline = Instant::now() + RETRY_TIME_MAX;
         let mut rounds = 0;
         let mut avoids_leaderless =
-            (is_unary || path == rpc::RANGE_STREAM.path()) && first.is_none();
+            (is_unary || path == rpc::RANGE_STREAM.path()) && preferred.is_none();
         loop {
             let mut last_error = Status::unavailable("there is no address available");
             let mut is_any_leaderless = false;
             let mut is_any_reached = false;
-            let endpoints = self.in_order(first);
+            let endpoints = self.endpoints_by_preference(preferred);
             let count = endpoints.len();
             // A watch on a leaderless member gets no events.
             let requires_leader = path == rpc::WATCH.path() || avoids_leaderless && count > 1;
@@ -524,13 +521,13 @@ impl Cluster {
                 if let Some(chosen) = parts.extensions.get::<ChosenEndpoint>() {
                     chosen.store(Some(Arc::new((endpoint.clone(), endpoint.transferred_bytes()))));
                 }
-                let mut request = Request::from_parts(parts.clone(), messages.for_next_endpoint());
+                let mut request = Request::from_parts(parts.clone(), messages.next_attempt());
                 let headers = request.headers_mut();
                 headers.entry(API_VERSION).or_insert(HeaderValue::from_static("3.7"));
                 if requires_leader {
                     headers.insert(REQUIRE_LEADER, HeaderValue::from_static("true"));
                 }
-                // A stream's caller reopens it.
+                // A stream may time out even on the last endpoint, because the caller reopens it.
                 let can_fail_over = may_retry && (position + 1 < count || !is_unary);
                 let response =
                     endpoint.send_with_timeout(timeout, request, is_unary, messages, can_fail_over);
@@ -547,7 +544,8 @@ impl Cluster {
                 let is_unsent = !is_rejected && is_lost(&status) && messages.cancel_if_unsent();
                 if is_unsent {
                     endpoint.mark_failed();
-                    last_error = Status::unavailable(format!("{UNSENT}{}\"", status.message()));
+                    last_error =
+                        Status::unavailable(format!("{UNSENT_PREFIX}{}\"", status.message()));
                 } else if is_rejected || may_retry && is_lost(&status) {
                     is_any_reached = true;
                     last_error = status;
@@ -556,13 +554,12 @@ impl Cluster {
                 }
             }
             if avoids_leaderless && is_any_leaderless {
-                // The other endpoints are unresponsive, so let the leaderless one serve the request or wait for a
-                // leader.
+                // No endpoint with a leader served the request. Retry without requiring a leader.
                 avoids_leaderless = false;
                 continue;
             }
             rounds += 1;
-            // Without a quorum, each round takes seconds.
+            // Without a quorum, one round can outlast the deadline, so limit the number of rounds instead.
             let waits_for_quorum = may_retry && timeout.is_none() && is_any_reached;
             if Instant::now() >= deadline && (!waits_for_quorum || rounds >= ROUNDS_MAX) {
                 return Err(last_error);
@@ -597,26 +594,25 @@ impl tower::Service<Request<Body>> for Cluster {
 /// A watch on the cluster. Dropping it cancels the watch.
 pub struct ClusterWatch {
     responses: Responses,
-    /// Its endpoint, if there are others to fail over to.
+    /// The endpoint serving the watch, if there are others to fail over to.
     endpoint: Option<Arc<Endpoint>>,
-    _counted: Arc<()>,
+    _watch_ref: Arc<()>,
     /// Dropping this ends the request stream. Dropping only the responses would leave the watch running on the member.
-    _until_dropped: oneshot::Sender<()>,
+    _keep_open: oneshot::Sender<()>,
 }
 
 impl ClusterWatch {
     /// The next response.
     ///
     /// # Errors
-    /// `Unavailable` if the watch ended or its endpoint became unresponsive, or the cluster's status. Open a new
-    /// watch.
+    /// The cluster's status, or `Unavailable` if the watch ended or its endpoint is unresponsive. Open a new watch.
     pub async fn next(&mut self) -> Result<WatchResponse, Status> {
         let endpoint = self.endpoint.as_deref();
         let message = tokio::select! {
             biased;
             message = self.responses.next_message() => message,
             Some(()) = OptionFuture::from(endpoint.map(Endpoint::until_failed)) => {
-                return Err(Status::unavailable("its endpoint does not respond"));
+                return Err(Status::unavailable("the watch's endpoint does not respond"));
             }
         };
         match message {
@@ -626,20 +622,20 @@ impl ClusterWatch {
     }
 }
 
-fn open(names: &[String], options: &DialOptions) -> Result<Vec<Arc<Endpoint>>, DialError> {
+fn new_endpoints(names: &[String], options: &DialOptions) -> Result<Vec<Arc<Endpoint>>, DialError> {
     names.iter().map(|name| Endpoint::new(name, options).map(Arc::new)).collect()
 }
 
-fn header_of(token: &str) -> Result<HeaderValue, DialError> {
+fn token_header(token: &str) -> Result<HeaderValue, DialError> {
     HeaderValue::from_str(token).map_err(|_| DialError::Token)
 }
 
 /// Returns the body of a stream with one message. It stays open until the sender is dropped.
 fn open_stream(message: &impl Message) -> (Body, oneshot::Sender<()>) {
     let first = stream::once(std::future::ready(frame::encode(message)));
-    let (until_dropped, dropped) = oneshot::channel();
+    let (keep_open, dropped) = oneshot::channel();
     let until_closed = stream::once(dropped).filter_map(|_| std::future::ready(None));
-    (streamed(first.chain(until_closed)), until_dropped)
+    (streamed(first.chain(until_closed)), keep_open)
 }
 
 fn decode<M: Message + Default>(message: Bytes) -> Result<M, Status> {
@@ -725,13 +721,13 @@ mod tests {
 
     #[tokio::test]
     async fn only_idempotent_requests_are_retried_when_lost() {
-        let good = member(|_| Some(Status::ok(""))).await;
-        let lossy = member(|_| None).await;
+        let healthy = member(|_| Some(Status::ok(""))).await;
+        let resetting = member(|_| None).await;
         let closed = CLOSED.to_owned();
         for (rpc, is_retried) in [(&rpc::RANGE, true), (&rpc::PUT, false)] {
-            let response = call(&[&lossy, &good], rpc).await;
+            let response = call(&[&resetting, &healthy], rpc).await;
             assert_eq!(response.is_ok(), is_retried, "{response:?}");
-            let response = call(&[&closed, &good], rpc).await;
+            let response = call(&[&closed, &healthy], rpc).await;
             assert!(response.is_ok(), "{response:?}");
         }
         let response = call(&[&closed], &rpc::PUT).await;
@@ -740,28 +736,28 @@ mod tests {
 
     #[tokio::test]
     async fn rejected_requests_fail_over() {
-        let good = member(|_| Some(Status::ok(""))).await;
+        let healthy = member(|_| Some(Status::ok(""))).await;
         let learner = member(|_| Some(EtcdError::NotSupportedForLearner.into())).await;
         let leaderless = member(|parts| {
             let is_rejected = parts.headers.contains_key(REQUIRE_LEADER);
             is_rejected.then(|| EtcdError::NoLeader.into())
         });
         let leaderless = leaderless.await;
-        let response = call(&[&learner, &leaderless, &good], &rpc::PUT).await;
+        let response = call(&[&learner, &leaderless, &healthy], &rpc::PUT).await;
         assert!(response.is_ok(), "{response:?}");
-        let waiting = member(|parts| {
+        let electing = member(|parts| {
             let is_rejected = parts.headers.contains_key(REQUIRE_LEADER);
             Some(if is_rejected { EtcdError::NoLeader.into() } else { Status::ok("") })
         });
-        let response = call(&[&waiting.await, &CLOSED.to_owned()], &rpc::PUT).await;
-        assert!(response.is_ok(), "it gets a leader later: {response:?}");
+        let response = call(&[&electing.await, &CLOSED.to_owned()], &rpc::PUT).await;
+        assert!(response.is_ok(), "must retry without `hasleader`: {response:?}");
         let response = call(&[&learner], &rpc::PUT).await;
         let rejection = response.expect_err("there is no other member");
         assert!(is_rejected_by_learner(&rejection), "{rejection}");
     }
 
     #[tokio::test]
-    async fn a_read_waits_longer_for_a_quorum_than_a_member_does() {
+    async fn a_read_is_retried_after_a_server_side_timeout() {
         static READS: AtomicUsize = AtomicUsize::new(0);
         let member = member(|parts| {
             if parts.uri.path() != rpc::RANGE.path() || READS.fetch_add(1, Ordering::Relaxed) > 0 {
@@ -802,8 +798,8 @@ mod tests {
     async fn a_rejected_token_is_renewed() {
         let member = member(|parts| {
             let token = parts.headers.get("token");
-            let is_known = token.is_some_and(|token| token == "new");
-            if is_known || parts.uri.path() == rpc::AUTHENTICATE.path() {
+            let is_valid = token.is_some_and(|token| token == "new");
+            if is_valid || parts.uri.path() == rpc::AUTHENTICATE.path() {
                 Some(Status::ok(""))
             } else {
                 Some(EtcdError::InvalidAuthToken.into())
@@ -833,7 +829,7 @@ mod tests {
         let names = ["a:1", "b:1", "c:1"].map(str::to_owned);
         let cluster = Cluster::new(&names, DialOptions::default()).expect("endpoints");
         let order = || -> Vec<_> {
-            let endpoints = cluster.in_order(None);
+            let endpoints = cluster.endpoints_by_preference(None);
             endpoints.iter().map(|endpoint| endpoint.name.clone()).collect()
         };
         assert_eq!(order(), ["a:1", "b:1", "c:1"]);

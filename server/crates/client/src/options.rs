@@ -11,7 +11,7 @@ use crate::credentials::Credentials;
 pub struct DialOptions {
     /// TLS for all endpoints except `http://` ones. `None`: only `https://` endpoints use TLS.
     pub tls: Option<ClientTls>,
-    /// The client's credentials. Its token replaces that of a forwarded request.
+    /// The client's credentials. The resulting token overrides any token in a forwarded request.
     pub credentials: Option<Credentials>,
     /// Timeout for establishing a connection.
     pub dial_timeout: Duration,
@@ -25,7 +25,7 @@ pub struct DialOptions {
     pub send_bytes_max: usize,
     /// Maximum size of a forwarded response.
     pub receive_bytes_max: usize,
-    /// Fail over to another endpoint after this long, if that is safe. `None`: wait as long as the caller does.
+    /// Fail over to another endpoint after this long, if that is safe. `None` disables the timeout.
     pub failover_timeout: Option<Duration>,
     /// Whether to balance requests round robin. Otherwise the first responsive endpoint gets all of them.
     pub round_robin: bool,

@@ -3,7 +3,7 @@
 //! ```text
 //! openraft's worker ── chunks ──> apply thread ── StateMachine::apply ── responders
 //!        ^                              │
-//!        └────────── done ──────────────┴── AppliedClock ──> waiting readers
+//!        └────────── done ──────────────┴── AppliedWatermark ──> waiting readers
 //! ```
 
 use std::collections::{BTreeMap, VecDeque};
@@ -44,8 +44,7 @@ const CHUNK_ENTRIES_MAX: usize = 256;
 const CHUNK_BYTES_MAX: usize = 1024 * 1024;
 /// Chunks read ahead of the apply thread.
 const CHUNKS_IN_FLIGHT_MAX: usize = 4;
-/// Maximum entries applied inline on the Raft thread when both threads have a core. This is roughly the cost of two
-/// context switches.
+/// Maximum entries applied inline on the Raft thread with over two CPUs. They cost about two context switches.
 const INLINE_ENTRIES_MAX: usize = 8;
 /// Maximum virtual time for a simulated snapshot install. It exceeds the simulation's election timeout.
 const SIMULATED_INSTALL_MAX: Duration = Duration::from_millis(400);
@@ -116,7 +115,7 @@ impl AppliedTerm {
 
 /// The applied position, which readers can wait on.
 #[derive(Default)]
-pub(crate) struct AppliedClock {
+pub(crate) struct AppliedWatermark {
     term: AtomicU64,
     /// Index of the next entry to apply, or 0 if nothing has been applied.
     next: AtomicU64,
@@ -124,25 +123,25 @@ pub(crate) struct AppliedClock {
     payload_bytes: AtomicU64,
     /// Snapshots installed since startup.
     snapshots: AtomicU64,
-    waiting: AtomicUsize,
+    waiter_count: AtomicUsize,
     waiters: Mutex<BTreeMap<(u64, u64), completion::Sender<()>>>,
-    tickets: AtomicU64,
+    next_waiter_id: AtomicU64,
 }
 
-impl AppliedClock {
+impl AppliedWatermark {
     /// Wakes the readers waiting for `position` or less. The position is monotonic.
     pub(crate) fn publish(&self, position: LogPosition) {
         // Index before term: a reader that sees a term also sees at least its first applied index.
         self.next.fetch_max(position.index + 1, Ordering::SeqCst);
         self.term.fetch_max(position.term, Ordering::SeqCst);
-        if self.waiting.load(Ordering::SeqCst) == 0 {
+        if self.waiter_count.load(Ordering::SeqCst) == 0 {
             return;
         }
         let ready = {
             let mut waiters = self.waiters.lock();
             let later = waiters.split_off(&(position.index + 1, 0));
             let ready = std::mem::replace(&mut *waiters, later);
-            self.waiting.store(waiters.len(), Ordering::SeqCst);
+            self.waiter_count.store(waiters.len(), Ordering::SeqCst);
             ready
         };
         let _batch = Batch::begin();
@@ -178,20 +177,20 @@ impl AppliedClock {
             return;
         }
         let (sender, receiver) = completion::channel();
-        let ticket = self.tickets.fetch_add(1, Ordering::Relaxed);
-        let key = (index, ticket);
+        let waiter_id = self.next_waiter_id.fetch_add(1, Ordering::Relaxed);
+        let key = (index, waiter_id);
         {
             let mut waiters = self.waiters.lock();
             waiters.insert(key, sender);
-            self.waiting.store(waiters.len(), Ordering::SeqCst);
+            self.waiter_count.store(waiters.len(), Ordering::SeqCst);
             // Check again after registering: either we see the new index, or the publisher sees the waiter.
             if self.next.load(Ordering::SeqCst) > index {
                 waiters.remove(&key);
-                self.waiting.store(waiters.len(), Ordering::SeqCst);
+                self.waiter_count.store(waiters.len(), Ordering::SeqCst);
                 return;
             }
         }
-        let _guard = WaiterGuard { clock: self, key };
+        let _guard = WaiterGuard { watermark: self, key };
         if receiver.await.is_err() {
             std::future::pending::<()>().await;
         }
@@ -200,15 +199,15 @@ impl AppliedClock {
 
 /// Unregisters a waiter on completion or cancellation.
 struct WaiterGuard<'a> {
-    clock: &'a AppliedClock,
+    watermark: &'a AppliedWatermark,
     key: (u64, u64),
 }
 
 impl Drop for WaiterGuard<'_> {
     fn drop(&mut self) {
-        let mut waiters = self.clock.waiters.lock();
+        let mut waiters = self.watermark.waiters.lock();
         if waiters.remove(&self.key).is_some() {
-            self.clock.waiting.store(waiters.len(), Ordering::SeqCst);
+            self.watermark.waiter_count.store(waiters.len(), Ordering::SeqCst);
         }
     }
 }
@@ -218,13 +217,13 @@ enum Job {
     Install { directory: Arc<Path>, applied: AppliedState },
 }
 
-type Done = oneshot::Sender<Result<(), StateMachineError>>;
+type ResultSender = oneshot::Sender<Result<(), StateMachineError>>;
 
 /// Where state machine jobs run.
 enum Execution {
     /// On a dedicated thread, which exits when the last sender is dropped.
     Thread {
-        jobs: mpsc::Sender<(Job, Done)>,
+        jobs: mpsc::Sender<(Job, ResultSender)>,
         /// Jobs queued or running on the thread.
         unfinished: Arc<AtomicUsize>,
         /// Whether the caller may apply inline. See [`StateMachineAdapter::single_member`].
@@ -257,7 +256,7 @@ impl Execution {
 /// State of the apply thread.
 struct Applier {
     state_machine: Arc<dyn StateMachine>,
-    clock: Arc<AppliedClock>,
+    watermark: Arc<AppliedWatermark>,
     fatal: Arc<FatalReporter>,
     /// The first failure. Later jobs may already be queued, and must not run.
     failure: OnceLock<String>,
@@ -277,14 +276,14 @@ impl Applier {
             }
             Job::Install { directory, applied } => {
                 let last = applied.position;
-                self.clock.snapshots.fetch_add(1, Ordering::SeqCst);
+                self.watermark.snapshots.fetch_add(1, Ordering::SeqCst);
                 self.state_machine.install_snapshot(&directory, applied).map(|()| last)
             }
         };
         match result {
             Ok(last) => {
                 if let Some(last) = last {
-                    self.clock.publish(last);
+                    self.watermark.publish(last);
                 }
                 Ok(())
             }
@@ -314,7 +313,7 @@ pub(crate) type RaftNode = openraft::Raft<TypeConfig, StateMachineAdapter>;
 /// Adapts a [`StateMachine`] to openraft.
 pub struct StateMachineAdapter {
     state_machine: Arc<dyn StateMachine>,
-    /// Its first index decides whether the current snapshot is still usable.
+    /// The log's first index decides whether the current snapshot is still usable.
     log: Arc<dyn EntryLog>,
     applier: Arc<Applier>,
     execution: Execution,
@@ -328,12 +327,12 @@ impl StateMachineAdapter {
     pub(crate) fn with_thread(
         state_machine: Arc<dyn StateMachine>,
         log: Arc<dyn EntryLog>,
-        clock: Arc<AppliedClock>,
+        watermark: Arc<AppliedWatermark>,
         fatal: Arc<FatalReporter>,
         counters: Arc<Counters>,
     ) -> io::Result<(Self, std::thread::JoinHandle<()>)> {
-        let mut adapter = Self::inline(state_machine, log, clock, fatal, counters);
-        let (jobs, mut receiver) = mpsc::channel::<(Job, Done)>(CHUNKS_IN_FLIGHT_MAX);
+        let mut adapter = Self::inline(state_machine, log, watermark, fatal, counters);
+        let (jobs, mut receiver) = mpsc::channel::<(Job, ResultSender)>(CHUNKS_IN_FLIGHT_MAX);
         let unfinished = Arc::new(AtomicUsize::new(0));
         let applier = adapter.applier.clone();
         let thread = std::thread::Builder::new().name("apply".into()).spawn({
@@ -366,17 +365,17 @@ impl StateMachineAdapter {
     pub(crate) fn inline(
         state_machine: Arc<dyn StateMachine>,
         log: Arc<dyn EntryLog>,
-        clock: Arc<AppliedClock>,
+        watermark: Arc<AppliedWatermark>,
         fatal: Arc<FatalReporter>,
         counters: Arc<Counters>,
     ) -> Self {
         if let Some(position) = state_machine.applied().position {
-            clock.publish(position);
+            watermark.publish(position);
         }
         Self {
             applier: Arc::new(Applier {
                 state_machine: state_machine.clone(),
-                clock,
+                watermark,
                 fatal,
                 failure: OnceLock::new(),
             }),
@@ -418,7 +417,7 @@ impl StateMachineAdapter {
     }
 }
 
-async fn finish(result: oneshot::Receiver<Result<(), StateMachineError>>) -> io::Result<()> {
+async fn wait_for_job(result: oneshot::Receiver<Result<(), StateMachineError>>) -> io::Result<()> {
     match result.await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(error)) => Err(io::Error::other(error)),
@@ -426,11 +425,11 @@ async fn finish(result: oneshot::Receiver<Result<(), StateMachineError>>) -> io:
     }
 }
 
-/// Responds to a proposer. If dropped, it reports an unknown outcome.
+/// Responds to a proposer. If dropped without responding, it reports an unknown outcome.
 struct ResponseGuard {
     responder: Option<ApplyResponder<TypeConfig>>,
     position: LogPosition,
-    clock: Arc<AppliedClock>,
+    watermark: Arc<AppliedWatermark>,
 }
 
 impl ResponseGuard {
@@ -438,7 +437,7 @@ impl ResponseGuard {
         Box::new(move || {
             if let Some(responder) = self.responder.take() {
                 // Publish first: the proposer may read the applied index right away.
-                self.clock.publish(self.position);
+                self.watermark.publish(self.position);
                 responder.send(Applied(Some(self.position)));
             }
         })
@@ -462,12 +461,16 @@ struct Chunk {
 }
 
 impl Chunk {
-    fn push(&mut self, (entry, responder): EntryResponder<TypeConfig>, clock: &Arc<AppliedClock>) {
+    fn push(
+        &mut self,
+        (entry, responder): EntryResponder<TypeConfig>,
+        watermark: &Arc<AppliedWatermark>,
+    ) {
         let position = position(entry.log_id);
         let command = entry.payload.command();
         let bytes = command.as_ref().map_or(0, Bytes::len);
         self.bytes += bytes;
-        clock.payload_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        watermark.payload_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         let payload = match (entry.payload.membership(), command) {
             (Some(membership), command) => {
                 let stored = StoredMembership::new(Some(entry.log_id), membership.clone());
@@ -481,8 +484,11 @@ impl Chunk {
             position,
             payload,
             responder: responder.map(|responder| {
-                let guard =
-                    ResponseGuard { responder: Some(responder), position, clock: clock.clone() };
+                let guard = ResponseGuard {
+                    responder: Some(responder),
+                    position,
+                    watermark: watermark.clone(),
+                };
                 guard.into_responder()
             }),
         });
@@ -518,7 +524,7 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
         let mut in_flight = VecDeque::new();
         let mut chunk = Chunk::default();
         while let Some(item) = entries.next().await {
-            chunk.push(item?, &self.applier.clock);
+            chunk.push(item?, &self.applier.watermark);
             if !chunk.is_full() {
                 continue;
             }
@@ -526,14 +532,14 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
             if in_flight.len() >= CHUNKS_IN_FLIGHT_MAX
                 && let Some(oldest) = in_flight.pop_front()
             {
-                finish(oldest).await?;
+                wait_for_job(oldest).await?;
             }
         }
         if !chunk.entries.is_empty() {
             in_flight.push_back(self.submit(chunk.take_job()).await);
         }
         for result in in_flight {
-            finish(result).await?;
+            wait_for_job(result).await?;
         }
         Ok(())
     }
@@ -564,12 +570,12 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
                 membership: encode_membership(&meta.last_membership),
             },
         };
-        finish(self.submit(job).await).await
+        wait_for_job(self.submit(job).await).await
     }
 
     /// Returns the latest snapshot. A follower continues from the log after installing it, so a snapshot older than
     /// the first log entry is useless and is rebuilt. That happens if the member crashed between installing a snapshot
-    /// and copying it, or ran an older version that made no copy.
+    /// and saving it as its own latest snapshot, or ran an older version that did not save it.
     async fn get_current_snapshot(
         &mut self,
     ) -> Result<Option<SnapshotOf<TypeConfig, SnapshotFiles>>, io::Error> {

@@ -1,7 +1,7 @@
 //! Backpressure on proposals when the disk or the followers fall behind.
 //!
 //! The log never blocks its caller, and stops the member if its queue grows too large. So proposals wait before they
-//! enter the core, as in etcd: clients see higher latency, and eventually `request timed out`.
+//! enter the Raft core, as in etcd: clients see higher latency, and eventually `request timed out`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,14 +41,14 @@ impl ProposalGate {
         }
     }
 
-    /// Waits until a command of this size may enter the core. Hold the permit until the command completes.
+    /// Waits until a command of this size may enter the Raft core. Hold the permit until the command completes.
     pub(crate) async fn enter(&self, command_bytes: usize) -> OwnedSemaphorePermit {
         // A command larger than the whole budget runs on its own.
         let bytes = (command_bytes + PROPOSAL_OVERHEAD_BYTES).min(self.bytes_max) as u32;
         if !self.disk_is_behind()
-            && let Ok(reserved) = self.budget.clone().try_acquire_many_owned(bytes)
+            && let Ok(permit) = self.budget.clone().try_acquire_many_owned(bytes)
         {
-            return reserved;
+            return permit;
         }
         // Boxed to keep this rare path out of every proposal's future.
         Box::pin(self.wait(bytes)).await

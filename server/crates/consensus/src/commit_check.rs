@@ -15,7 +15,7 @@ use crate::options::ConsensusOptions;
 use crate::raft_types::{RaftVote, log_id};
 use crate::state_machine::LogPosition;
 
-/// Election timeouts without a commit before the leader steps down. Reconnecting can take four.
+/// Election timeouts without a commit before the leader steps down. Longer than the connect timeout, which is four.
 const STALL_ELECTION_TIMEOUTS: u32 = 5;
 /// Election timeouts for which a leader refrains from campaigning after stepping down.
 const ELECTION_DELAY_TIMEOUTS: u32 = 3;
@@ -26,10 +26,10 @@ const FAILURES_MIN: u64 = 2;
 struct Stall {
     term: u64,
     committed: Option<LogPosition>,
-    /// Heartbeat intervals so far. We count ticks, not time, because a paused leader has not tried anything yet.
+    /// Heartbeat intervals so far. Counting ticks excludes time during which the process was paused.
     ticks: u32,
     /// Whether a quorum has acknowledged anything on an append connection.
-    was_confirmed: bool,
+    had_lease: bool,
     /// Each voter's replication failure count at the start of the stall.
     failures: BTreeMap<u64, u64>,
 }
@@ -39,7 +39,7 @@ struct Stall {
 pub(crate) struct CommitCheck(Option<Stall>);
 
 impl CommitCheck {
-    /// Call once per heartbeat interval. Returns the term if this leader cannot commit in it.
+    /// Call once per heartbeat interval. Returns the current term if this leader is stalled and must step down.
     pub(crate) fn tick(
         &mut self,
         options: &ConsensusOptions,
@@ -48,37 +48,37 @@ impl CommitCheck {
     ) -> Option<u64> {
         let role = leadership.role();
         let committed = leadership.committed();
-        let before = self.0.take();
-        let is_confirmed = leadership.is_confirmed(role);
-        let is_idle = is_confirmed && committed == leadership.last_log();
-        if is_idle || role.sole_voter || leadership.leader() != Some(options.member_id) {
+        let previous = self.0.take();
+        let has_lease = leadership.has_lease(role);
+        let is_idle = has_lease && committed == leadership.last_log();
+        if is_idle || role.sole_voter || leadership.leader() != Some(options.member_id.0) {
             return None;
         }
         let membership = leadership.membership();
         let failures = |voter| counters.peer(voter).replication_failures.load(Ordering::Relaxed);
-        let others = membership.voter_ids().filter(|voter| *voter != options.member_id);
-        let mut stall = before
+        let others = membership.voter_ids().filter(|voter| *voter != options.member_id.0);
+        let mut stall = previous
             .filter(|stall| (stall.term, stall.committed) == (role.term, committed))
             .unwrap_or_else(|| Stall {
                 term: role.term,
                 committed,
                 ticks: 0,
-                was_confirmed: false,
+                had_lease: false,
                 failures: others.map(|voter| (voter, failures(voter))).collect(),
             });
         stall.ticks += 1;
-        stall.was_confirmed |= is_confirmed;
+        stall.had_lease |= has_lease;
         let limit = options.election_timeout * STALL_ELECTION_TIMEOUTS;
         if options.heartbeat_interval * stall.ticks < limit {
             self.0 = Some(stall);
             return None;
         }
         let is_broken =
-            |(voter, before): &(&u64, &u64)| failures(**voter) - **before >= FAILURES_MIN;
+            |(voter, initial): &(&u64, &u64)| failures(**voter) - **initial >= FAILURES_MIN;
         let broken = stall.failures.iter().filter(is_broken).count();
         let voters = membership.voter_ids().count();
         let has_quorum = voters.saturating_sub(broken) > voters / 2;
-        (!stall.was_confirmed || !has_quorum).then_some(role.term)
+        (!stall.had_lease || !has_quorum).then_some(role.term)
     }
 }
 
@@ -91,7 +91,7 @@ pub(crate) async fn step_down(
     contact: &Contact,
 ) {
     let membership = leadership.membership();
-    let Some(other) = membership.voter_ids().find(|voter| *voter != options.member_id) else {
+    let Some(other) = membership.voter_ids().find(|voter| *voter != options.member_id.0) else {
         return;
     };
     tracing::warn!(term, "stepping down: a quorum responds to heartbeats, but appends fail");

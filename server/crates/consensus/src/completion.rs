@@ -40,7 +40,7 @@ pub struct Mailbox {
 struct MailboxState {
     ready: Vec<Waker>,
     /// The task that drains the mailbox, while it is parked.
-    collector: Option<Waker>,
+    drain_task: Option<Waker>,
 }
 
 impl Mailbox {
@@ -48,7 +48,7 @@ impl Mailbox {
     /// thread use the mailbox for as long as the runtime lives.
     pub fn open() {
         let mailbox = Arc::new(Self { state: Mutex::default() });
-        tokio::spawn(Collector { mailbox: mailbox.clone(), draining: Vec::new() });
+        tokio::spawn(DrainTask { mailbox: mailbox.clone(), draining: Vec::new() });
         MAILBOX.with(|current| *current.borrow_mut() = Some(mailbox));
     }
 
@@ -57,25 +57,24 @@ impl Mailbox {
     }
 
     fn deliver(&self, wakers: impl IntoIterator<Item = Waker>) {
-        let collector = {
+        let drain_task = {
             let mut state = self.state.lock();
             state.ready.extend(wakers);
-            state.collector.take()
+            state.drain_task.take()
         };
-        if let Some(collector) = collector {
-            collector.wake();
+        if let Some(drain_task) = drain_task {
+            drain_task.wake();
         }
     }
 }
 
-/// The task that drains a mailbox.
-struct Collector {
+struct DrainTask {
     mailbox: Arc<Mailbox>,
     /// Swapped with the mailbox's buffer to avoid allocations.
     draining: Vec<Waker>,
 }
 
-impl Future for Collector {
+impl Future for DrainTask {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
@@ -83,7 +82,7 @@ impl Future for Collector {
         {
             let mut state = this.mailbox.state.lock();
             std::mem::swap(&mut state.ready, &mut this.draining);
-            state.collector = Some(context.waker().clone());
+            state.drain_task = Some(context.waker().clone());
         }
         for waker in this.draining.drain(..) {
             waker.wake();
@@ -94,7 +93,7 @@ impl Future for Collector {
 
 /// Defers the wakeups of responses sent from this thread until it is dropped.
 ///
-/// Do not hold it across a wait: the receivers stay blocked meanwhile.
+/// Do not block while holding a batch: no receiver is woken until it is dropped.
 pub struct Batch(PhantomData<*const ()>);
 
 impl Batch {
@@ -118,8 +117,8 @@ impl Drop for Batch {
         // Linear search is fine: there is only one mailbox per client thread.
         while let Some((mailbox, _)) = deliveries.first() {
             let mailbox = mailbox.clone();
-            let same = |(other, _): &mut (Arc<Mailbox>, Waker)| Arc::ptr_eq(other, &mailbox);
-            let wakers = deliveries.extract_if(.., same).map(|(_, waker)| waker);
+            let is_same = |(other, _): &mut (Arc<Mailbox>, Waker)| Arc::ptr_eq(other, &mailbox);
+            let wakers = deliveries.extract_if(.., is_same).map(|(_, waker)| waker);
             mailbox.deliver(wakers);
         }
     }
@@ -131,7 +130,7 @@ impl Drop for Batch {
 pub struct Sender<T> {
     slot: Option<Arc<Slot<T>>>,
     /// Released on completion, even if the receiver is gone.
-    _reserved: Option<OwnedSemaphorePermit>,
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
 /// The receiving half of a [`channel`]. Await it for the response.
@@ -160,13 +159,13 @@ pub fn channel<T>() -> (Sender<T>, Receiver<T>) {
     channel_with_permit(None)
 }
 
-/// Like [`channel`], but holds `reserved` until the sender completes or is dropped.
-pub fn channel_with_permit<T>(reserved: Option<OwnedSemaphorePermit>) -> (Sender<T>, Receiver<T>) {
+/// Like [`channel`], but holds `permit` until the sender completes or is dropped.
+pub fn channel_with_permit<T>(permit: Option<OwnedSemaphorePermit>) -> (Sender<T>, Receiver<T>) {
     let slot = Arc::new(Slot {
         mailbox: Mailbox::current(),
         state: Mutex::new(SlotState { response: None, waker: None, abandoned: false }),
     });
-    let sender = Sender { slot: Some(slot.clone()), _reserved: reserved };
+    let sender = Sender { slot: Some(slot.clone()), _permit: permit };
     (sender, Receiver { slot })
 }
 

@@ -9,7 +9,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bytes::Bytes;
-use metastore_proto::{LogIndex, Term};
+use metastore_proto::{LogIndex, MemberId, Term};
 use metastore_raft_log::LogState;
 use openraft::Precondition;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
-use crate::apply::{AppliedClock, AppliedTerm, FatalReporter, RaftNode};
+use crate::apply::{AppliedTerm, AppliedWatermark, FatalReporter, RaftNode};
 use crate::backpressure::ProposalGate;
 use crate::completion::{self, Mailbox};
 use crate::counters::{CounterValues, Counters};
@@ -32,7 +32,7 @@ use crate::error::{
 use crate::leadership::{Leadership, Role};
 use crate::node::{Node, Parts};
 use crate::options::ConsensusOptions;
-use crate::peers::{PeerDirectory, PeerHandler};
+use crate::peers::{PeerHandler, PeerResolver};
 use crate::raft_types::{
     Command, CommittedLeaderId, Membership, Payload, RaftVote, StoredMembership, TypeConfig,
     membership, position_to_log_id,
@@ -46,7 +46,7 @@ use crate::transport::{Connector, Listener, Peers, TcpConnector};
 
 /// A handle to a member's Raft node. It can be cloned and used from any runtime.
 ///
-/// The core has its own thread and runtime, so load on the caller's runtimes does not delay heartbeats.
+/// The core (openraft's event loop) has its own thread and runtime, so the caller's load does not delay heartbeats.
 ///
 /// # Examples
 /// ```no_run
@@ -69,7 +69,7 @@ struct Inner {
     options: ConsensusOptions,
     raft: RaftNode,
     leadership: Arc<Leadership>,
-    applied: Arc<AppliedClock>,
+    applied: Arc<AppliedWatermark>,
     peers: Arc<Peers>,
     rounds: ReadIndexRounds,
     counters: Arc<Counters>,
@@ -79,7 +79,7 @@ struct Inner {
     recovery: Arc<RecoveryGate>,
     log: Arc<dyn EntryLog>,
     /// Set once this leader has changed the membership. See [`Consensus::sole_voter_read_index`].
-    has_changed_members: AtomicBool,
+    has_changed_membership: AtomicBool,
     /// Stops the Raft thread when dropped.
     stop: Mutex<Option<oneshot::Sender<()>>>,
     threads: Mutex<Vec<JoinHandle<()>>>,
@@ -102,7 +102,7 @@ impl Consensus {
         options: ConsensusOptions,
         log: impl EntryLog,
         state_machine: Arc<dyn StateMachine>,
-        peers: Arc<dyn PeerDirectory>,
+        peers: Arc<dyn PeerResolver>,
         listeners: Vec<TcpListener>,
         handler: Arc<dyn PeerHandler>,
     ) -> Result<Self, StartError> {
@@ -110,7 +110,7 @@ impl Consensus {
             options: options.clone(),
             log: Arc::new(log),
             state_machine,
-            directory: peers,
+            resolver: peers,
             handler: handler.clone(),
             connector: Arc::new(TcpConnector),
             apply_thread: true,
@@ -133,13 +133,13 @@ impl Consensus {
     /// Like [`Self::start`], with a custom transport. `listeners` is called inside the Raft thread's runtime.
     ///
     /// # Errors
-    /// A [`StartError`] if the options or the storage are invalid, or a thread or listener cannot be created.
+    /// A [`StartError`] if the options or storage are invalid, or a thread or listener cannot be created. Do not retry.
     #[allow(clippy::too_many_arguments)]
     pub fn start_with_transport(
         options: ConsensusOptions,
         log: impl EntryLog,
         state_machine: Arc<dyn StateMachine>,
-        peers: Arc<dyn PeerDirectory>,
+        peers: Arc<dyn PeerResolver>,
         connector: Arc<dyn Connector>,
         listeners: impl FnOnce() -> io::Result<Vec<Box<dyn Listener>>> + Send + 'static,
         handler: Arc<dyn PeerHandler>,
@@ -148,7 +148,7 @@ impl Consensus {
             options: options.clone(),
             log: Arc::new(log),
             state_machine,
-            directory: peers,
+            resolver: peers,
             handler,
             connector,
             apply_thread: true,
@@ -160,12 +160,12 @@ impl Consensus {
     /// runtime, and everything stops with that runtime.
     ///
     /// # Errors
-    /// [`StartError::Options`] or [`StartError::Storage`] if the options or the storage are invalid.
+    /// [`StartError::Options`] or [`StartError::Storage`] if the options or the storage are invalid. Do not retry.
     pub async fn start_in_current_runtime(
         options: ConsensusOptions,
         log: impl EntryLog,
         state_machine: Arc<dyn StateMachine>,
-        peers: Arc<dyn PeerDirectory>,
+        peers: Arc<dyn PeerResolver>,
         connector: Arc<dyn Connector>,
         listeners: Vec<Box<dyn Listener>>,
         handler: Arc<dyn PeerHandler>,
@@ -174,7 +174,7 @@ impl Consensus {
             options: options.clone(),
             log: Arc::new(log),
             state_machine,
-            directory: peers,
+            resolver: peers,
             handler,
             connector,
             apply_thread: false,
@@ -240,7 +240,7 @@ impl Consensus {
                 gate,
                 recovery: node.recovery,
                 log: node.log,
-                has_changed_members: AtomicBool::new(false),
+                has_changed_membership: AtomicBool::new(false),
                 stop: Mutex::new(stop),
                 threads: Mutex::new(threads),
             }),
@@ -271,7 +271,7 @@ impl Consensus {
         let inner = &*self.inner;
         let is_sole_voter = {
             let membership = inner.leadership.membership();
-            membership.voter_ids().eq([inner.options.member_id])
+            membership.voter_ids().eq([inner.options.member_id.0])
         };
         if is_sole_voter {
             self.campaign().await;
@@ -286,9 +286,9 @@ impl Consensus {
     /// [`ProposeError::Unknown`] or [`ProposeError::Stopped`], the command may still be committed.
     pub async fn propose(&self, command: Bytes) -> Result<LogPosition, ProposeError> {
         let inner = &*self.inner;
-        self.wait_confirmed().await.map_err(|leader| ProposeError::NotLeader { leader })?;
-        let reserved = inner.gate.enter(command.len()).await;
-        let (responder, response) = completion::channel_with_permit(Some(reserved));
+        self.wait_for_lease().await.map_err(|leader| ProposeError::NotLeader { leader })?;
+        let permit = inner.gate.enter(command.len()).await;
+        let (responder, response) = completion::channel_with_permit(Some(permit));
         inner
             .raft
             .client_write_ff(Command(command), Some(responder))
@@ -300,16 +300,17 @@ impl Consensus {
     /// Like [`Self::propose`], but only if this member is the leader of `term`.
     ///
     /// # Errors
-    /// [`ProposeError::NotLeader`] if it is not. After `Unknown` or `Stopped`, the command may still be committed.
+    /// [`ProposeError::NotLeader`] otherwise, which is safe to retry. After `Unknown` or `Stopped`, the command may
+    /// still be committed.
     pub async fn propose_in_term(
         &self,
         command: Bytes,
         term: Term,
     ) -> Result<LogPosition, ProposeError> {
         let inner = &*self.inner;
-        self.wait_confirmed().await.map_err(|leader| ProposeError::NotLeader { leader })?;
-        let reserved = inner.gate.enter(command.len()).await;
-        let (responder, response) = completion::channel_with_permit(Some(reserved));
+        self.wait_for_lease().await.map_err(|leader| ProposeError::NotLeader { leader })?;
+        let permit = inner.gate.enter(command.len()).await;
+        let (responder, response) = completion::channel_with_permit(Some(permit));
         inner
             .raft
             .write(Command(command))
@@ -352,8 +353,8 @@ impl Consensus {
 
     /// Checks, without calling the core, that this member is a leader with a valid lease. On failure, returns the
     /// leader to redirect to.
-    async fn wait_confirmed(&self) -> Result<(), Option<u64>> {
-        self.wait_leader_ready(Leadership::is_confirmed).await
+    async fn wait_for_lease(&self) -> Result<(), Option<MemberId>> {
+        self.wait_leader_ready(Leadership::has_lease).await
     }
 
     /// Checks that this member is the leader, and waits until it is `ready`.
@@ -363,7 +364,7 @@ impl Consensus {
     async fn wait_leader_ready(
         &self,
         ready: impl Fn(&Leadership, Role) -> bool,
-    ) -> Result<(), Option<u64>> {
+    ) -> Result<(), Option<MemberId>> {
         let leadership = &self.inner.leadership;
         let role = leadership.role();
         if !role.is_leader {
@@ -390,8 +391,8 @@ impl Consensus {
     }
 
     /// The leader to redirect to. Never this member, which has just rejected the request.
-    fn other_leader(&self) -> Option<u64> {
-        self.inner.leadership.leader().filter(|leader| *leader != self.inner.options.member_id)
+    fn other_leader(&self) -> Option<MemberId> {
+        self.leader().filter(|leader| *leader != self.inner.options.member_id)
     }
 
     /// Adds, promotes or removes one member. `command` reaches the state machine in the same entry. Times out after
@@ -412,7 +413,7 @@ impl Consensus {
         let before = inner.leadership.membership();
         // A removed leader keeps its role briefly so that its followers learn of the removal. It must not change the
         // membership meanwhile: openraft assumes that this cannot happen.
-        if !before.voter_ids().any(|id| id == inner.options.member_id) {
+        if !before.voter_ids().any(|id| id == inner.options.member_id.0) {
             return Err(ChangeError::NotLeader { leader: None });
         }
         // An unapplied membership may still be lost, so do not validate the change against it.
@@ -426,7 +427,7 @@ impl Consensus {
             if command.is_empty() { Payload::blank() } else { Payload::normal(Command(command)) };
         let unchanged =
             Precondition::LastMembershipLogId { last_membership_log_id: *before.log_id() };
-        inner.has_changed_members.store(true, Ordering::SeqCst);
+        inner.has_changed_membership.store(true, Ordering::SeqCst);
         let changed = inner.raft.append_membership(after, payload, [unchanged]);
         match tokio::time::timeout(inner.options.change_timeout, changed).await {
             Ok(result) => self.change_result(result),
@@ -466,18 +467,16 @@ impl Consensus {
         self.quorum_read_index().await
     }
 
-    /// The read index fast path for a single-member cluster. Learners rule it out: they may have applied and served
-    /// more than the leader.
+    /// The read index fast path for a single-member cluster. Not used with learners, which may be ahead in applying.
     ///
     /// Writes are applied here before they are acknowledged, so the applied position is enough, provided it is in the
     /// current term. Entries of earlier terms may have been acknowledged before a restart.
     ///
-    /// The role is a cached copy, and another voter could be added, get elected and commit between two updates. Also,
-    /// a write through a just-removed voter was acknowledged when it was applied there. So the first membership change
-    /// disables the fast path.
+    /// The role is a cached copy, and a new voter could be elected and commit before it is refreshed. Also, a
+    /// just-removed voter may have acknowledged writes not yet applied here. So any membership change disables this.
     fn sole_voter_read_index(&self) -> Option<ReadIndex> {
         let inner = &*self.inner;
-        if inner.has_changed_members.load(Ordering::SeqCst) {
+        if inner.has_changed_membership.load(Ordering::SeqCst) {
             return None;
         }
         let role = inner.leadership.role();
@@ -515,8 +514,8 @@ impl Consensus {
     }
 
     /// Returns [`ConsensusStatus::leader`] without copying the rest of the status.
-    pub fn leader(&self) -> Option<u64> {
-        self.inner.leadership.leader()
+    pub fn leader(&self) -> Option<MemberId> {
+        self.inner.leadership.leader().map(MemberId)
     }
 
     /// Whether this member is the leader and is in contact with a quorum.
@@ -542,9 +541,9 @@ impl Consensus {
     }
 
     /// Whether a member can be promoted without stalling writes: it has everything the leader's log had one to two
-    /// election timeouts ago. (etcd requires 90% of the leader's index.) Returns `None` if this member is not the
-    /// leader or is not replicating to it.
-    pub fn has_caught_up(&self, member: u64) -> Option<bool> {
+    /// election timeouts ago. (etcd requires 90% of the leader's index.) Returns `None` if the local member is not
+    /// the leader or is not replicating to `member`.
+    pub fn has_caught_up(&self, member: MemberId) -> Option<bool> {
         if member == self.inner.options.member_id {
             return self.is_leader().then_some(true);
         }
@@ -552,24 +551,24 @@ impl Consensus {
     }
 
     /// The voters of the latest membership in the log, committed or not.
-    pub fn voters(&self) -> BTreeSet<u64> {
-        self.inner.leadership.membership().voter_ids().collect()
+    pub fn voters(&self) -> BTreeSet<MemberId> {
+        self.inner.leadership.membership().voter_ids().map(MemberId).collect()
     }
 
     /// Reads and verifies the whole log on disk, calling `throttle` with the size of each read. Blocks.
     ///
     /// # Errors
-    /// `InvalidData` if it is corrupt, which is also reported to [`ConsensusOptions::health`].
+    /// `InvalidData` if it is corrupt, which is also reported to [`ConsensusOptions::health`]. Retry other errors later.
     pub fn verify_log(&self, throttle: &mut dyn FnMut(usize)) -> io::Result<()> {
         self.inner.log.verify(throttle)
     }
 
-    /// Whether [`ConsensusOptions::random_seed`] is set.
+    /// Whether this node runs in a simulation, that is, [`ConsensusOptions::random_seed`] is set.
     pub fn is_simulated(&self) -> bool {
         self.inner.options.random_seed.is_some()
     }
 
-    /// State of the log, with all writes so far. Also available after [`Self::shutdown`].
+    /// State of the log, including writes that are not yet synced. Also available after [`Self::shutdown`].
     pub fn log_state(&self) -> LogState {
         self.inner.log.state()
     }
@@ -583,9 +582,13 @@ impl Consensus {
     /// nothing if `to` is already the leader.
     ///
     /// # Errors
-    /// [`TransferError::NotLeader`], `BadTarget` or `Unreachable` if the transfer did not start. `TimedOut` or
-    /// `Stopped` if it did not finish.
-    pub async fn transfer_leader(&self, to: u64, timeout: Duration) -> Result<(), TransferError> {
+    /// [`TransferError::NotLeader`]: retry on the leader. `BadTarget` or `Unreachable`: choose another voter. After
+    /// `TimedOut` or `Stopped`, check which member is the leader.
+    pub async fn transfer_leader(
+        &self,
+        to: MemberId,
+        timeout: Duration,
+    ) -> Result<(), TransferError> {
         let inner = &*self.inner;
         let started = Instant::now();
         if !inner.leadership.role().is_leader {
@@ -594,7 +597,7 @@ impl Consensus {
         if to == inner.options.member_id {
             return Ok(());
         }
-        let voters: BTreeSet<u64> = inner.leadership.membership().voter_ids().collect();
+        let voters = self.voters();
         if !voters.contains(&to) {
             return Err(TransferError::BadTarget(to));
         }
@@ -603,7 +606,7 @@ impl Consensus {
             Err(_) => return Err(TransferError::TimedOut(timeout)),
         }
         inner.leadership.begin_transfer(inner.leadership.role().term);
-        inner.raft.trigger().transfer_leader(to).await.map_err(|_| TransferError::Stopped)?;
+        inner.raft.trigger().transfer_leader(to.0).await.map_err(|_| TransferError::Stopped)?;
         let remaining = timeout.saturating_sub(started.elapsed());
         match tokio::time::timeout(remaining, self.wait_for_leader(to)).await {
             Ok(result) => result,
@@ -615,8 +618,8 @@ impl Consensus {
     }
 
     /// Aborts a failed transfer. openraft rejects writes until there is a new leader, so this member steps down and
-    /// campaigns. The others no longer honour the old leader's lease.
-    async fn abort_transfer(&self, to: u64) {
+    /// campaigns. The transfer has already cancelled the leader lease on the other members.
+    async fn abort_transfer(&self, to: MemberId) {
         let inner = &*self.inner;
         let role = inner.leadership.role();
         if !role.is_leader {
@@ -626,7 +629,7 @@ impl Consensus {
             to = format_args!("{to:x}"),
             "leadership transfer failed; starting a new election"
         );
-        let vote = RaftVote::new(role.term + 1, to);
+        let vote = RaftVote::new(role.term + 1, to.0);
         let mut request =
             VoteRequest::new(vote, inner.leadership.last_log().map(position_to_log_id));
         request.leadership_transfer = true;
@@ -637,7 +640,7 @@ impl Consensus {
     }
 
     /// Waits until a responsive voter is within [`TRANSFER_LAG_MAX`] entries of the leader.
-    async fn wait_caught_up(&self, member: u64) -> Result<(), TransferError> {
+    async fn wait_caught_up(&self, member: MemberId) -> Result<(), TransferError> {
         let inner = &*self.inner;
         let mut changes = inner.raft.data_metrics();
         loop {
@@ -659,9 +662,9 @@ impl Consensus {
         }
     }
 
-    async fn wait_for_leader(&self, member: u64) -> Result<(), TransferError> {
+    async fn wait_for_leader(&self, member: MemberId) -> Result<(), TransferError> {
         let mut changes = self.inner.raft.server_metrics();
-        while self.inner.leadership.role().leader != Some(member) {
+        while self.inner.leadership.role().leader != Some(member.0) {
             changes.changed().await.map_err(|_| TransferError::Stopped)?;
         }
         Ok(())
@@ -674,12 +677,12 @@ impl Consensus {
     /// may have been, so retry only idempotent calls.
     pub async fn call_peer(
         &self,
-        to: u64,
+        to: MemberId,
         method: u32,
         body: Bytes,
-        deadline: Duration,
+        timeout: Duration,
     ) -> Result<Bytes, PeerError> {
-        self.inner.peers.call(to, method, body, deadline).await
+        self.inner.peers.call(to.0, method, body, timeout).await
     }
 
     /// Stops the core, the transport and the apply thread, and closes the log. Does not transfer leadership. Calls in
@@ -715,7 +718,7 @@ impl Consensus {
     /// Like [`Self::read_index`], without the single-member fast path.
     ///
     /// # Errors
-    /// [`ReadIndexError::NoLeader`], `LeaderChanged`, `TimedOut` or `Stopped`.
+    /// [`ReadIndexError::NoLeader`], `LeaderChanged` or `TimedOut`: retry. `Stopped` after shutdown.
     pub async fn quorum_read_index(&self) -> Result<ReadIndex, ReadIndexError> {
         self.inner.rounds.join().await
     }
@@ -726,7 +729,7 @@ impl MembershipChange {
     fn apply(self, before: &StoredMembership) -> Result<Membership, ChangeError> {
         let mut voters: BTreeSet<u64> = before.voter_ids().collect();
         let mut learners: BTreeSet<u64> = before.membership().learner_ids().collect();
-        let exists = |member| voters.contains(&member) || learners.contains(&member);
+        let exists = |MemberId(member)| voters.contains(&member) || learners.contains(&member);
         match self {
             Self::AddLearner(member) if exists(member) => {
                 return Err(ChangeError::Exists(member));
@@ -735,17 +738,17 @@ impl MembershipChange {
                 return Err(ChangeError::NotFound(member));
             }
             Self::AddLearner(member) => {
-                learners.insert(member);
+                learners.insert(member.0);
             }
             Self::Promote(member) => {
-                if !learners.remove(&member) {
+                if !learners.remove(&member.0) {
                     return Err(ChangeError::NotLearner(member));
                 }
-                voters.insert(member);
+                voters.insert(member.0);
             }
             Self::Remove(member) => {
-                learners.remove(&member);
-                voters.remove(&member);
+                learners.remove(&member.0);
+                voters.remove(&member.0);
                 if voters.is_empty() {
                     return Err(ChangeError::LastVoter);
                 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use metastore_proto::MemberId;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -23,7 +24,6 @@ pub(crate) struct Counters {
     peers: Mutex<BTreeMap<u64, Arc<PeerCounters>>>,
 }
 
-/// Counters for one peer.
 #[derive(Default)]
 pub(crate) struct PeerCounters {
     pub(crate) entries_sent: AtomicU64,
@@ -40,7 +40,7 @@ pub(crate) struct PeerCounters {
     pub(crate) snapshots_received: Transfers,
 }
 
-/// Transfers of one kind and direction.
+/// Snapshot transfers in one direction.
 #[derive(Default)]
 pub(crate) struct Transfers {
     in_flight: AtomicU64,
@@ -160,14 +160,14 @@ impl Counters {
                         snapshots_sent: peer.snapshots_sent.read(),
                         snapshots_received: peer.snapshots_received.read(),
                     };
-                    (*member, values)
+                    (MemberId(*member), values)
                 })
                 .collect(),
         }
     }
 }
 
-/// A reading of the counters.
+/// A point-in-time copy of the counters.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CounterValues {
     /// Entries appended to this member's log.
@@ -176,7 +176,7 @@ pub struct CounterValues {
     pub leader_changes: u64,
     /// Read index rounds started for linearizable reads.
     pub read_index_rounds: u64,
-    /// Rounds during which the leader changed.
+    /// Read index rounds that failed because the leader changed.
     pub read_index_failures: u64,
     /// Heartbeats sent more than one interval late because the leader was busy.
     pub late_heartbeats: u64,
@@ -189,13 +189,13 @@ pub struct CounterValues {
     /// Peer connections rejected because of a wrong cluster ID, a wrong target or a removed sender.
     pub connections_rejected: u64,
     /// Per-peer counters, by member ID.
-    pub peers: BTreeMap<u64, PeerCounterValues>,
+    pub peers: BTreeMap<MemberId, PeerCounterValues>,
 }
 
 /// Counters for one peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerCounterValues {
-    /// Entries sent. More than 1.1 times the entries appended indicates broken streams.
+    /// Entries sent. A value over 10% above `entries_appended` indicates retransmission after broken streams.
     pub entries_sent: u64,
     /// Bytes sent, in frames of all kinds.
     pub bytes_sent: u64,
@@ -217,7 +217,7 @@ pub struct PeerCounterValues {
     pub snapshots_received: TransferValues,
 }
 
-/// Counters for transfers of one kind and direction.
+/// Counters for snapshot transfers in one direction.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TransferValues {
     /// Transfers in progress.

@@ -23,13 +23,12 @@ pub trait EntryLog: Send + Sync + 'static {
     /// Reads the entries in `[from, to)`, up to `max_bytes` but at least one.
     ///
     /// # Errors
-    /// `NotFound` if `from` is not in the log, and `InvalidData` if the log is corrupt. Anything else is a disk
-    /// failure.
+    /// `NotFound` if `from` is not in the log. `InvalidData` (corruption) and other I/O errors are fatal.
     fn read(&self, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<LogEntry>>;
     /// Reads and verifies the whole log on disk, calling `throttle` with the size of each read.
     ///
     /// # Errors
-    /// `InvalidData` if the log is corrupt. Anything else is a disk failure.
+    /// `InvalidData` if the log is corrupt and needs a repair. After other I/O errors, retry later.
     fn verify(&self, _throttle: &mut dyn FnMut(usize)) -> io::Result<()> {
         Ok(())
     }
@@ -48,7 +47,7 @@ pub trait EntryLog: Send + Sync + 'static {
     fn purge_index_for_size(&self, _max_bytes: u64) -> Option<u64> {
         None
     }
-    /// Flushes what [`EntryLog::save_committed`] has deferred. Called once per heartbeat interval.
+    /// Writes the commit position last passed to [`EntryLog::save_committed`]. Called once per heartbeat interval.
     fn write_hints(&self) {}
     /// Flushes the log and stops its threads.
     fn close(&self);

@@ -2,6 +2,29 @@
 
 use std::time::Duration;
 
+use metastore_proto::MemberId;
+
+/// Why a Raft message from a peer could not be handled.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum MessageError {
+    #[error(transparent)]
+    Decode(#[from] prost::DecodeError),
+    #[error("entry {0}: {1}")]
+    Entry(u64, prost::DecodeError),
+    #[error("the {0} has no vote")]
+    NoVote(&'static str),
+    #[error("no {0}")]
+    Missing(&'static str),
+    #[error("unknown control call {0}")]
+    UnknownMethod(u32),
+    #[error("the member is recovering lost log entries")]
+    Recovering,
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+    #[error(transparent)]
+    Core(Box<dyn std::error::Error + Send + Sync>),
+}
+
 /// Why consensus could not be started.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
@@ -23,7 +46,7 @@ pub enum ProposeError {
     #[error("not the leader (leader: {leader:?})")]
     NotLeader {
         /// The leader to redirect to, if known.
-        leader: Option<u64>,
+        leader: Option<MemberId>,
     },
     /// The entry was appended, but the leader changed. It may or may not be committed.
     #[error("the outcome of the proposal is unknown")]
@@ -33,16 +56,16 @@ pub enum ProposeError {
     Stopped,
 }
 
-/// A single-member change to the configuration.
+/// A Raft configuration change that affects one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MembershipChange {
     /// Adds a non-voting member.
-    AddLearner(u64),
+    AddLearner(MemberId),
     /// Promotes a learner to voter. Check [`crate::Consensus::has_caught_up`] first: a lagging voter can keep the
     /// cluster from committing.
-    Promote(u64),
+    Promote(MemberId),
     /// Removes a voter or learner.
-    Remove(u64),
+    Remove(MemberId),
 }
 
 /// Why a membership change failed.
@@ -52,7 +75,7 @@ pub enum ChangeError {
     #[error("not the leader (leader: {leader:?})")]
     NotLeader {
         /// The leader to redirect to, if known.
-        leader: Option<u64>,
+        leader: Option<MemberId>,
     },
     /// Nothing was changed: an earlier change is not committed yet, or this leader has not
     /// committed an entry of its own term. Retry later.
@@ -60,20 +83,20 @@ pub enum ChangeError {
     InProgress,
     /// Nothing was changed: the member already exists.
     #[error("member {0:x} already exists")]
-    Exists(u64),
+    Exists(MemberId),
     /// Nothing was changed: the member to promote or remove does not exist.
     #[error("member {0:x} does not exist")]
-    NotFound(u64),
+    NotFound(MemberId),
     /// Nothing was changed: the member to promote is a voter.
     #[error("member {0:x} is not a learner")]
-    NotLearner(u64),
+    NotLearner(MemberId),
     /// Nothing was changed: the last voter cannot be removed.
     #[error("the last voter cannot be removed")]
     LastVoter,
     /// The change was not committed in time; it may be committed later.
     #[error("the membership change timed out; its outcome is unknown")]
     TimedOut,
-    /// The leader changed during the change. The outcome is unknown.
+    /// Leadership was lost after the entry was appended. The outcome is unknown.
     #[error("the outcome of the membership change is unknown")]
     Unknown,
     /// This member's consensus has stopped. The outcome is unknown.
@@ -105,14 +128,14 @@ pub enum TransferError {
     #[error("not the leader (leader: {leader:?})")]
     NotLeader {
         /// The leader to redirect to, if known.
-        leader: Option<u64>,
+        leader: Option<MemberId>,
     },
     /// The target is not a voter.
     #[error("member {0:x} is not a voter")]
-    BadTarget(u64),
+    BadTarget(MemberId),
     /// The target has not responded within an election timeout.
     #[error("member {0:x} is not responding")]
-    Unreachable(u64),
+    Unreachable(MemberId),
     /// The target did not become leader in time.
     #[error("leadership transfer timed out after {0:?}")]
     TimedOut(Duration),
@@ -128,7 +151,7 @@ pub enum PeerError {
     #[error("member {member:x} is unreachable: {reason}")]
     Unreachable {
         /// The peer's ID.
-        member: u64,
+        member: MemberId,
         /// The cause.
         reason: String,
     },

@@ -5,7 +5,7 @@ use std::io;
 use std::sync::mpsc;
 
 use bytes::Bytes;
-use metastore_proto::peer;
+use metastore_proto::{MemberId, peer};
 use metastore_raft_log::{Completion, LogEntry, LogPosition};
 use openraft::entry::RaftPayload;
 use prost::Message;
@@ -25,7 +25,11 @@ const BOOTSTRAP_TERM: u64 = 1;
 ///
 /// # Errors
 /// `InvalidInput` if this member is not in `voters`, or the log's I/O error. Do not start the member.
-pub fn form_cluster(log: &dyn EntryLog, member_id: u64, voters: BTreeSet<u64>) -> io::Result<()> {
+pub fn bootstrap_cluster(
+    log: &dyn EntryLog,
+    member_id: MemberId,
+    voters: BTreeSet<MemberId>,
+) -> io::Result<()> {
     let state = log.state();
     if state.last.is_some() {
         return Ok(());
@@ -36,23 +40,28 @@ pub fn form_cluster(log: &dyn EntryLog, member_id: u64, voters: BTreeSet<u64>) -
     }
     // A vote without entries is left over from an interrupted bootstrap.
     if state.vote.is_none() {
-        let vote = peer::Vote { term: BOOTSTRAP_TERM, member: member_id, committed: false };
-        wait(|done| log.save_vote(vote.encode_to_vec().into(), done))?;
+        let vote = peer::Vote { term: BOOTSTRAP_TERM, member: member_id.0, committed: false };
+        write_sync(|done| log.save_vote(vote.encode_to_vec().into(), done))?;
     }
+    let voters = voters.iter().map(|id| id.0).collect();
     let payload = Payload::blank().with_membership(membership(voters, &[].into()));
     let entry = LogEntry { index: 0, term: BOOTSTRAP_TERM, payload: payload.encoded().clone() };
-    wait(|done| log.append(vec![entry], done))
+    write_sync(|done| log.append(vec![entry], done))
 }
 
 /// Appends a membership entry that makes `member_id` the only voter. Call it before starting the member. `command` is
 /// the application's part of the entry.
 ///
-/// This recovers from permanent quorum loss. The whole log becomes committed: we cannot tell which entries were, and
-/// acknowledged writes must not be lost.
+/// This recovers from permanent quorum loss. The whole log becomes committed, because any entry in it may have been
+/// acknowledged to a client.
 ///
 /// # Errors
 /// An I/O error if the vote cannot be decoded or the log cannot be written. Do not start the member.
-pub fn force_single_member(log: &dyn EntryLog, member_id: u64, command: Bytes) -> io::Result<()> {
+pub fn force_single_member(
+    log: &dyn EntryLog,
+    member_id: MemberId,
+    command: Bytes,
+) -> io::Result<()> {
     let state = log.state();
     let vote_term = match state.vote {
         Some(encoded) => peer::Vote::decode(encoded).map_err(io::Error::other)?.term,
@@ -60,17 +69,17 @@ pub fn force_single_member(log: &dyn EntryLog, member_id: u64, command: Bytes) -
     };
     // Use a new term, in which this member cannot have supported a leader of the old cluster.
     let term = state.last.map_or(0, |last| last.term).max(vote_term) + 1;
-    let vote = peer::Vote { term, member: member_id, committed: false };
-    wait(|done| log.save_vote(vote.encode_to_vec().into(), done))?;
+    let vote = peer::Vote { term, member: member_id.0, committed: false };
+    write_sync(|done| log.save_vote(vote.encode_to_vec().into(), done))?;
     let payload = Payload::blank()
         .with_normal(Command(command))
-        .with_membership(membership([member_id].into(), &[].into()));
+        .with_membership(membership([member_id.0].into(), &[].into()));
     let entry = LogEntry {
         index: state.last.map_or(0, |last| last.index + 1),
         term,
         payload: payload.encoded().clone(),
     };
-    wait(|done| log.append(vec![entry], done))
+    write_sync(|done| log.append(vec![entry], done))
 }
 
 /// The last entry in the state machine's store or snapshot.
@@ -85,11 +94,11 @@ pub(crate) fn last_stored(state_machine: &dyn StateMachine) -> Option<LogPositio
 /// Does not wait for the writes. Later writes are ordered after them and report any failure.
 ///
 /// # Errors
-/// An I/O error if the stored vote cannot be decoded.
+/// An I/O error if the stored vote cannot be decoded. Do not start the member.
 pub fn align_log(
     log: &dyn EntryLog,
     state_machine: &dyn StateMachine,
-    member_id: u64,
+    member_id: MemberId,
 ) -> io::Result<()> {
     let Some(stored) = last_stored(state_machine) else {
         return Ok(());
@@ -97,10 +106,10 @@ pub fn align_log(
     let state = log.state();
     let vote = state.vote.map(peer::Vote::decode).transpose().map_err(io::Error::other)?;
     if vote.is_none_or(|vote| vote.term < stored.term) {
-        let vote = peer::Vote { term: stored.term, member: member_id, committed: false };
+        let vote = peer::Vote { term: stored.term, member: member_id.0, committed: false };
         log.save_vote(vote.encode_to_vec().into(), Box::new(drop));
     }
-    // A deposed leader's uncommitted entries may extend past the store.
+    // A deposed leader's uncommitted entries may extend past the store's applied index.
     let is_outdated = state.last.is_some_and(|last| last.term < stored.term);
     if is_outdated && state.last.is_some_and(|last| last.index >= stored.index) {
         log.truncate_after(state.purged, Box::new(drop));
@@ -112,7 +121,7 @@ pub fn align_log(
 }
 
 /// Submits a write to the log and blocks until it is durable.
-fn wait(request: impl FnOnce(Completion)) -> io::Result<()> {
+fn write_sync(request: impl FnOnce(Completion)) -> io::Result<()> {
     let (sender, receiver) = mpsc::sync_channel(1);
     request(Box::new(move |result| {
         // Cannot fail: we block on the receiver below.

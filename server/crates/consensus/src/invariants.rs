@@ -42,7 +42,7 @@ pub struct Invariants {
     fatal: Arc<FatalReporter>,
     health: Arc<dyn StorageHealth>,
     hard_state: Mutex<HardState>,
-    /// The error of a failed append. Until openraft sees it, it assumes that the entries were written.
+    /// The error of a failed append. openraft assumes success until notified, which can trip an invariant.
     log_failure: Arc<OnceLock<String>>,
 }
 
@@ -80,7 +80,7 @@ impl Invariants {
     /// openraft skips entries up to its commit index without comparing them, and acknowledges them.
     pub fn check_leader(&self, term: u64, entries: impl IntoIterator<Item = LogPosition>) {
         let state = *self.hard_state.lock();
-        // A deposed leader may have any entries. openraft rejects its request.
+        // Skip a deposed leader: its entries may legitimately conflict, and openraft rejects its request.
         let Some(committed) = state.committed.filter(|last| term >= state.term().max(last.term))
         else {
             return;
@@ -101,10 +101,10 @@ impl Invariants {
     }
 
     #[cold]
-    fn violated(&self, what: fmt::Arguments<'_>) -> ! {
+    fn violated(&self, violation: fmt::Arguments<'_>) -> ! {
         let message = match self.log_failure.get() {
             Some(error) => format!("cannot append to the log: {error}"),
-            None => format!("a Raft invariant is violated: {what}"),
+            None => format!("a Raft invariant is violated: {violation}"),
         };
         self.fatal.report(message.clone());
         panic!("{message}");
@@ -120,8 +120,8 @@ fn are_consistent(left: LogPosition, right: LogPosition) -> bool {
     left.cmp(&right) == left.index.cmp(&right.index)
 }
 
-/// Number of entries up to and including `last`.
-fn length(last: Option<LogPosition>) -> u64 {
+/// The index after `last`, or 0 for an empty log.
+fn next_index(last: Option<LogPosition>) -> u64 {
     last.map_or(0, |last| last.index + 1)
 }
 
@@ -133,7 +133,7 @@ impl EntryLog for Invariants {
         for entry in entries.iter().map(LogEntry::position) {
             invariant!(
                 self,
-                entry.index == length(last),
+                entry.index == next_index(last),
                 "{entry} does not continue the log, which ends at {last:?}: {BUG}"
             );
             invariant!(self, Some(entry) > last, "{entry} has an older term than {last:?}: {BUG}");
@@ -186,7 +186,7 @@ impl EntryLog for Invariants {
         let last = self.log.state().last;
         invariant!(
             self,
-            committed.index < length(last),
+            committed.index < next_index(last),
             "{committed} is committed, but the log ends at {last:?}: {BUG}"
         );
         self.hard_state.lock().committed = Some(committed);
@@ -197,19 +197,19 @@ impl EntryLog for Invariants {
         let committed = self.hard_state.lock().committed;
         invariant!(
             self,
-            length(last_kept) >= length(committed),
+            next_index(last_kept) >= next_index(committed),
             "truncating after {last_kept:?} removes the committed {committed:?}: {DIVERGED}"
         );
         self.log.truncate_after(last_kept, done);
     }
 
     fn purge(&self, up_to: LogPosition, done: Completion) {
-        // A snapshot can hold a batch a moment before the state machine reports it as applied.
+        // A snapshot can include a batch shortly before the state machine reports it as applied.
         let snapshot = self.current_snapshot().and_then(|files| files.applied.position);
         let applied = self.applied().position.max(snapshot);
         invariant!(
             self,
-            up_to.index < length(applied),
+            up_to.index < next_index(applied),
             "purging up to {up_to} passes the applied {applied:?}: {BUG}"
         );
         self.log.purge(up_to, done);
@@ -263,7 +263,7 @@ impl StateMachine for Invariants {
             let committed = self.hard_state.lock().committed;
             invariant!(
                 self,
-                last.index < length(committed),
+                last.index < next_index(committed),
                 "applying {last} passes the committed {committed:?}: {BUG}"
             );
             invariant!(
@@ -283,7 +283,7 @@ impl StateMachine for Invariants {
         let (last, applied) = (snapshot.position, self.applied().position);
         invariant!(
             self,
-            length(last) >= length(applied),
+            next_index(last) >= next_index(applied),
             "the snapshot at {last:?} is behind the applied {applied:?}: {BUG}"
         );
         // At startup, the local snapshot may be behind the commit index. The log has the rest.

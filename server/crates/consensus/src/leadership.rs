@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use metastore_proto::Term;
+use metastore_proto::{MemberId, Term};
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::{RaftDataMetrics, RaftServerMetrics};
@@ -17,7 +17,7 @@ use openraft::type_config::alias::{InstantOf, WatchReceiverOf};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::apply::AppliedClock;
+use crate::apply::AppliedWatermark;
 use crate::raft_types::{LogId, StoredMembership, TypeConfig, position};
 use crate::state_machine::LogPosition;
 use crate::status::{ConsensusStatus, PeerProgress};
@@ -30,7 +30,6 @@ pub(crate) fn lease(election_timeout: Duration) -> Duration {
     election_timeout * 5 / 4
 }
 
-/// The last contact with a leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct LeaderContact {
     leader: u64,
@@ -57,11 +56,11 @@ impl Contact {
     }
 
     /// Records a vote granted to another member.
-    pub(crate) fn voted(&self) {
+    pub(crate) fn record_vote(&self) {
         *self.voted_at.lock() = Some(Instant::now());
     }
 
-    /// Holds the election timer for `delay`, or until the next granted vote.
+    /// Suspends the election timer for `delay`, or until the next granted vote.
     pub(crate) fn delay_election(&self, delay: Duration) {
         *self.voted_at.lock() = Some(Instant::now() + delay);
     }
@@ -79,7 +78,7 @@ impl Contact {
     }
 
     /// Time since the last message from a leader, if any.
-    pub(crate) fn silence(&self) -> Option<Duration> {
+    pub(crate) fn since_leader_contact(&self) -> Option<Duration> {
         let last_contact = *self.last_contact.lock();
         last_contact.map(|last_contact| last_contact.at.elapsed())
     }
@@ -91,7 +90,7 @@ struct LeaderState {
     term: u64,
     since: Option<Instant>,
     active_since: BTreeMap<u64, Instant>,
-    /// Send time of the latest early heartbeat that a quorum acknowledged.
+    /// Send time of the latest early heartbeat (see `send_early_heartbeat` in `node.rs`) that a quorum acknowledged.
     acked_at: Option<Instant>,
     /// Two samples of the last log position. The first is one to two election timeouts old.
     log_ends: [Option<LogPosition>; 2],
@@ -108,7 +107,7 @@ pub(crate) struct Leadership {
     server: MetricsReceiver<RaftServerMetrics<TypeConfig>>,
     data: MetricsReceiver<RaftDataMetrics<TypeConfig>>,
     contact: Arc<Contact>,
-    applied: Arc<AppliedClock>,
+    applied: Arc<AppliedWatermark>,
     leader_state: Mutex<LeaderState>,
     /// The last term in which this member started a leadership transfer, or 0.
     transfer_term: AtomicU64,
@@ -134,7 +133,7 @@ impl Leadership {
         server: MetricsReceiver<RaftServerMetrics<TypeConfig>>,
         data: MetricsReceiver<RaftDataMetrics<TypeConfig>>,
         contact: Arc<Contact>,
-        applied: Arc<AppliedClock>,
+        applied: Arc<AppliedWatermark>,
     ) -> Self {
         Self {
             member,
@@ -177,7 +176,7 @@ impl Leadership {
 
     /// Whether this leader's lease is valid. Without it, openraft rejects proposals. On a high-latency link, the next
     /// acknowledgement may still be in flight.
-    pub(crate) fn is_confirmed(&self, role: Role) -> bool {
+    pub(crate) fn has_lease(&self, role: Role) -> bool {
         let lease = lease(self.election_timeout);
         let acked_at = self.data.borrow_watched().last_quorum_acked;
         role.sole_voter || acked_at.is_some_and(|at| openraft::Instant::elapsed(&*at) < lease)
@@ -197,7 +196,6 @@ impl Leadership {
         self.server.borrow_watched().membership_config.clone()
     }
 
-    /// The last entry in the log.
     pub(crate) fn last_log(&self) -> Option<LogPosition> {
         self.data.borrow_watched().last_log.map(position)
     }
@@ -206,7 +204,7 @@ impl Leadership {
         self.data.borrow_watched().snapshot.map(|log_id| log_id.index)
     }
 
-    /// Entries applied since the last snapshot. Both indexes come from the same openraft metrics. [`AppliedClock`]
+    /// Entries applied since the last snapshot. Both indexes come from the same openraft metrics. [`AppliedWatermark`]
     /// advances earlier, and would trigger a new snapshot right after installing one.
     pub(crate) fn entries_since_snapshot(&self) -> u64 {
         let data = self.data.borrow_watched();
@@ -235,7 +233,7 @@ impl Leadership {
         (age <= self.election_timeout).then_some(leader)
     }
 
-    /// Send times of the latest heartbeats that a quorum acknowledged: openraft's, and our early one.
+    /// Send times of the latest heartbeats that a quorum acknowledged: (regular heartbeat, early heartbeat).
     pub(crate) fn quorum_acked_at(&self) -> (Option<InstantOf<TypeConfig>>, Option<Instant>) {
         let openraft = self.data.borrow_watched().last_quorum_acked.map(|at| *at);
         (openraft, self.leader_state.lock().acked_at)
@@ -254,13 +252,13 @@ impl Leadership {
         let acknowledged =
             self.data.borrow_watched().last_quorum_acked.map(|at| openraft::Instant::elapsed(&*at));
         let leader_state = self.leader_state.lock();
-        let elected = leader_state
+        let local_age = leader_state
             .since
             .max(leader_state.acked_at)
             .filter(|_| leader_state.term == term)
             .map(|since| since.elapsed());
-        match (acknowledged, elected) {
-            (Some(acknowledged), Some(elected)) => Some(acknowledged.min(elected)),
+        match (acknowledged, local_age) {
+            (Some(acknowledged), Some(local_age)) => Some(acknowledged.min(local_age)),
             (Some(age), None) | (None, Some(age)) => Some(age),
             // Just elected: the votes count as contact.
             (None, None) => Some(Duration::ZERO),
@@ -271,14 +269,15 @@ impl Leadership {
         let role = self.role();
         let leader = self.leader_of(role);
         let membership = self.membership();
-        let voters: BTreeSet<u64> = membership.voter_ids().collect();
-        let learners: BTreeSet<u64> = membership.membership().learner_ids().collect();
+        let voters: BTreeSet<MemberId> = membership.voter_ids().map(MemberId).collect();
+        let learners: BTreeSet<MemberId> =
+            membership.membership().learner_ids().map(MemberId).collect();
         let data = self.data.borrow_watched();
         ConsensusStatus {
             term: Term(role.term),
-            leader,
+            leader: leader.map(MemberId),
             is_leader: role.is_leader && leader == Some(self.member),
-            is_learner: learners.contains(&self.member),
+            is_learner: learners.contains(&MemberId(self.member)),
             committed: data.local_committed.map(position),
             applied: self.applied.position(),
             last_log: data.last_log.map(position),
@@ -310,7 +309,7 @@ impl Leadership {
             leader_state.log_ends = [before, end];
             leader_state.log_end_sampled_at = Some(now);
         }
-        // openraft does not report the log of a leader that is removing itself.
+        // openraft reports no match index for a leader that is removing itself.
         let local_match = data.replication.as_ref().and_then(|all| all.get(&self.member));
         let local_match = local_match.map(|local_match| local_match.map(position));
         let lagging =
@@ -334,9 +333,9 @@ impl Leadership {
         leader_state.active_since.retain(|member, _| heartbeat.contains_key(member));
     }
 
-    /// Whether a member has everything this leader's log had one to two election timeouts ago. Returns `None` if this
-    /// member is not the leader or is not replicating to it.
-    pub(crate) fn is_caught_up(&self, member: u64) -> Option<bool> {
+    /// Whether a member has everything this leader's log had one to two election timeouts ago. Returns `None` if the
+    /// local member is not the leader or is not replicating to `member`.
+    pub(crate) fn is_caught_up(&self, member: MemberId) -> Option<bool> {
         let progress = self.progress().into_iter().find(|peer| peer.id == member)?;
         let leader_state = self.leader_state.lock();
         leader_state.since?;
@@ -359,7 +358,7 @@ impl Leadership {
             .iter()
             .filter(|(member, _)| **member != self.member)
             .map(|(member, matched)| PeerProgress {
-                id: *member,
+                id: MemberId(*member),
                 matched: matched.map(position),
                 last_contact: data
                     .heartbeat

@@ -51,9 +51,9 @@ pub use error::{
     ChangeError, MembershipChange, PeerError, ProposeError, ReadIndexError, StartError,
     TransferError,
 };
-pub use force::{align_log, force_single_member, form_cluster};
+pub use force::{align_log, bootstrap_cluster, force_single_member};
 pub use options::{ConsensusOptions, SNAPSHOT_CATCHUP_ENTRIES_DEFAULT, SNAPSHOT_ENTRIES_DEFAULT};
-pub use peers::{BoxedStream, HandlerError, PeerAddress, PeerDirectory, PeerHandler, PeerStream};
+pub use peers::{BoxedStream, HandlerError, PeerAddress, PeerHandler, PeerResolver, PeerStream};
 pub use recovery::{Recovery, StorageHealth};
 pub use status::{ConsensusStatus, PeerProgress, ReadIndex};
 pub use transport::{

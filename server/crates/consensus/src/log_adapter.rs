@@ -56,7 +56,7 @@ impl LogAdapter {
             .collect()
     }
 
-    /// Reads one batch. Disk reads go to a blocking thread, because this one sends heartbeats.
+    /// Reads one batch. Disk reads go to a blocking thread, because the Raft thread sends heartbeats.
     async fn read_batch(&self, from: u64, to: u64) -> io::Result<Vec<Entry>> {
         if !self.log.is_only_on_disk(from) {
             return self.read(from, to, READ_BYTES_MAX);
@@ -108,8 +108,7 @@ impl RaftLogReader<TypeConfig> for LogAdapter {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
-        // Do not clamp the start: openraft asks for entries that must exist, and would mistake a later start for a
-        // purge.
+        // Do not clamp the start: these entries must exist, and openraft would mistake a later start for a purge.
         let was_on_disk = self.log.is_only_on_disk(start);
         let is_purged =
             |log: &dyn EntryLog| log.state().purged.is_some_and(|last| start <= last.index);
@@ -225,7 +224,7 @@ impl RaftLogStorage<TypeConfig> for LogAdapter {
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
         let state = self.log.state();
-        // The hint is written separately and without a sync, so it may refer to an entry that was lost in a crash.
+        // The commit position is written separately and without a sync, so it may refer to an entry lost in a crash.
         let last = state.last.map(|last| last.index);
         Ok(state
             .committed

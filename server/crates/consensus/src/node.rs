@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use metastore_proto::MemberId;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::type_config::alias::InstantOf;
 use openraft::{Config, SnapshotPolicy, StepDownPolicy};
@@ -13,7 +14,7 @@ use rand::RngExt;
 use tokio::sync::{Mutex, Notify, watch};
 use tokio::time::Instant;
 
-use crate::apply::{AppliedClock, FatalReporter, RaftNode, StateMachineAdapter};
+use crate::apply::{AppliedWatermark, FatalReporter, RaftNode, StateMachineAdapter};
 use crate::commit_check::{CommitCheck, step_down};
 use crate::counters::Counters;
 use crate::entry_log::EntryLog;
@@ -23,7 +24,7 @@ use crate::invariants::Invariants;
 use crate::leadership::{Contact, Leadership, Role, lease};
 use crate::log_adapter::LogAdapter;
 use crate::options::ConsensusOptions;
-use crate::peers::{PeerDirectory, PeerHandler};
+use crate::peers::{PeerHandler, PeerResolver};
 use crate::raft_types::{RaftVote, TypeConfig};
 use crate::read_index::ReadIndexRounds;
 use crate::read_index_round::{self, RoundContext};
@@ -34,13 +35,13 @@ use crate::status::ConsensusStatus;
 use crate::transport::confirmation::confirm_recovery;
 use crate::transport::control::{ControlService, method};
 use crate::transport::dialer::{Dialer, Identity, Timeouts};
-use crate::transport::leader_loss::LeaderLoss;
+use crate::transport::leader_loss::LeaderLossDetector;
 use crate::transport::network::NetworkFactory;
 use crate::transport::server::PeerServer;
 use crate::transport::snapshot::SnapshotService;
 use crate::transport::{Connector, Listener, Peers};
 
-/// Minimum progress timeout. It allows for one sync on a slow disk.
+/// Lower bound on how long a peer connection may make no progress. Allows for one fsync on a slow disk.
 const PROGRESS_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 /// Cap on the consecutive failed elections that increase the backoff.
 const FAILED_ELECTIONS_MAX: u64 = 4;
@@ -63,7 +64,7 @@ pub(crate) struct Parts {
     pub(crate) options: ConsensusOptions,
     pub(crate) log: Arc<dyn EntryLog>,
     pub(crate) state_machine: Arc<dyn StateMachine>,
-    pub(crate) directory: Arc<dyn PeerDirectory>,
+    pub(crate) resolver: Arc<dyn PeerResolver>,
     pub(crate) handler: Arc<dyn PeerHandler>,
     pub(crate) connector: Arc<dyn Connector>,
     /// Whether to spawn an apply thread. Simulations do not.
@@ -74,7 +75,7 @@ pub(crate) struct Parts {
 pub(crate) struct Node {
     pub(crate) raft: RaftNode,
     pub(crate) leadership: Arc<Leadership>,
-    pub(crate) applied: Arc<AppliedClock>,
+    pub(crate) applied: Arc<AppliedWatermark>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) rounds: ReadIndexRounds,
     pub(crate) counters: Arc<Counters>,
@@ -108,8 +109,8 @@ pub(crate) fn raft_config(options: &ConsensusOptions) -> Result<Config, StartErr
     let config = Config {
         cluster_name: format!("{:x}", options.cluster_id),
         enable_tick: false,
-        // openraft uses this as the heartbeat timeout, with one heartbeat in flight. It ignores later responses, so an
-        // idle leader would lose its lease permanently. The transport drops broken connections sooner.
+        // openraft uses this as the heartbeat timeout, with one heartbeat in flight. It ignores late responses, so a
+        // short timeout would cost an idle leader its lease. The transport drops broken connections sooner.
         heartbeat_interval: election * 9 / 10,
         heartbeat_min_interval: Some(suppression),
         election_timeout_min: election * 6 / 5,
@@ -117,7 +118,7 @@ pub(crate) fn raft_config(options: &ConsensusOptions) -> Result<Config, StartErr
         // Handled by `PeriodicWork::check_quorum`.
         quorum_loss_probe_interval: None,
         enable_leader_restore: Some(false),
-        // A member reports lost entries only once that is safe. See `recovery`.
+        // A follower's log may shrink after data loss. The `recovery` module makes that safe.
         allow_log_reversion: Some(true),
         max_payload_entries: APPEND_ENTRIES_MAX,
         snapshot_policy: SnapshotPolicy::Never,
@@ -136,7 +137,7 @@ pub(crate) fn raft_config(options: &ConsensusOptions) -> Result<Config, StartErr
 /// startup is shorter, unless a leader makes contact.
 ///
 /// An election takes two round trips and two syncs. Several leaderless terms suggest that elections need more time, so
-/// each one adds a backoff of 1/2 E to E. It is randomized too, because candidates that start within one message delay
+/// each one adds a backoff of 1/2 E to E. The backoff is random because candidates that start within one message delay
 /// of each other split the vote.
 async fn run_election_timer(
     election_timeout: Duration,
@@ -149,7 +150,7 @@ async fn run_election_timer(
     let election = millis(election_timeout);
     let mut random = Runtime::thread_rng();
     let mut base = election / 4;
-    // When this member last led or campaigned. Votes are given as much time to arrive as heartbeats.
+    // When this member last led or campaigned.
     let mut active_at = Instant::now();
     let mut term_with_leader = leadership.role().term;
     loop {
@@ -163,14 +164,15 @@ async fn run_election_timer(
                 term_with_leader = role.term;
             }
             // During the leader's lease, a pre-vote would be rejected and only restart this timer.
-            if role.is_leader || contact.silence().is_some() {
+            if role.is_leader || contact.since_leader_contact().is_some() {
                 base = millis(lease(election_timeout));
             }
             let failed = role.term.saturating_sub(term_with_leader + 1).min(FAILED_ELECTIONS_MAX);
             let timeout = Duration::from_millis(base + jitter + failed * (election / 2 + jitter));
-            let contact_ages = contact.silence().into_iter().chain(contact.since_vote());
-            let silence = contact_ages.fold(active_at.elapsed(), Duration::min);
-            let remaining = timeout.saturating_sub(silence);
+            let contact_ages =
+                contact.since_leader_contact().into_iter().chain(contact.since_vote());
+            let idle = contact_ages.fold(active_at.elapsed(), Duration::min);
+            let remaining = timeout.saturating_sub(idle);
             if remaining.is_zero() {
                 break;
             }
@@ -205,7 +207,7 @@ impl Node {
         parts: Parts,
         listeners: Vec<Box<dyn Listener>>,
     ) -> Result<Self, StartError> {
-        let Parts { options, log, state_machine, directory, handler, connector, apply_thread } =
+        let Parts { options, log, state_machine, resolver, handler, connector, apply_thread } =
             parts;
         let config = Arc::new(raft_config(&options)?);
         let health =
@@ -217,7 +219,7 @@ impl Node {
             seed_this_thread(seed);
         }
         let counters = Arc::new(Counters::default());
-        let applied = Arc::new(AppliedClock::default());
+        let applied = Arc::new(AppliedWatermark::default());
         let fatal = Arc::new(FatalReporter::new(handler.clone()));
         let invariants = Invariants::new(log, state_machine, fatal.clone(), health.clone())
             .map(Arc::new)
@@ -232,8 +234,8 @@ impl Node {
         ));
         let dialer = Arc::new(Dialer {
             health,
-            identity: Identity { cluster_id: options.cluster_id, member_id: options.member_id },
-            directory,
+            identity: Identity { cluster_id: options.cluster_id, member_id: options.member_id.0 },
+            resolver,
             handler,
             connector,
             counters: counters.clone(),
@@ -264,7 +266,7 @@ impl Node {
         let building = adapter.building();
         let single_member = adapter.single_member();
         let raft = RaftNode::new(
-            options.member_id,
+            options.member_id.0,
             config,
             NetworkFactory { peers: peers.clone() },
             LogAdapter::new(log.clone(), counters.clone()),
@@ -274,7 +276,7 @@ impl Node {
         .map_err(|error| StartError::Storage(error.to_string()))?;
         let contact = Arc::new(Contact::default());
         let leadership = Arc::new(Leadership::new(
-            options.member_id,
+            options.member_id.0,
             options.election_timeout,
             raft.server_metrics(),
             raft.data_metrics(),
@@ -283,7 +285,7 @@ impl Node {
         ));
         let (rounds, waiters) = ReadIndexRounds::new();
         let context = RoundContext {
-            member: options.member_id,
+            member: options.member_id.0,
             raft: raft.clone(),
             leadership: leadership.clone(),
             peers: peers.clone(),
@@ -295,8 +297,8 @@ impl Node {
         let standby = maintain_standby_connections(dialer.clone(), leadership.clone());
         fatal.spawn("the standby connections", standby);
         let server = Arc::new(PeerServer {
-            leader_loss: LeaderLoss {
-                member: options.member_id,
+            leader_loss: LeaderLossDetector {
+                member: options.member_id.0,
                 raft: raft.clone(),
                 leadership: leadership.clone(),
                 dialer: dialer.clone(),
@@ -421,7 +423,7 @@ struct PeriodicWork {
     raft: RaftNode,
     leadership: Arc<Leadership>,
     contact: Arc<Contact>,
-    applied: Arc<AppliedClock>,
+    applied: Arc<AppliedWatermark>,
     peers: Arc<Peers>,
     counters: Arc<Counters>,
     fatal: Arc<FatalReporter>,
@@ -430,10 +432,10 @@ struct PeriodicWork {
     /// See [`StateMachineAdapter::single_member`].
     single_member: Arc<AtomicBool>,
     log: Arc<dyn EntryLog>,
-    /// [`AppliedClock::payload_bytes`] when the last snapshot was triggered.
+    /// [`AppliedWatermark::payload_bytes`] when the last snapshot was triggered.
     snapshot_at_bytes: AtomicU64,
     sender: watch::Sender<ConsensusStatus>,
-    last_leader: Option<u64>,
+    last_leader: Option<MemberId>,
     last_ping: Instant,
     /// See [`Leadership::quorum_acked_at`].
     quorum_acked_at: (Option<InstantOf<TypeConfig>>, Option<Instant>),
@@ -463,7 +465,7 @@ impl PeriodicWork {
             }
             self.log.write_hints();
             let status = self.leadership.status();
-            self.count_leader(&status);
+            self.record_leader_change(&status);
             self.sender.send_if_modified(|published| {
                 let changed = *published != status;
                 if changed {
@@ -485,7 +487,7 @@ impl PeriodicWork {
 
     fn confirm_recoveries(&self) {
         let Role { is_leader, term, .. } = self.leadership.role();
-        let vote = RaftVote::new_committed(term, self.options.member_id);
+        let vote = RaftVote::new_committed(term, self.options.member_id.0);
         for recovering in self.peers.take_recovering().into_iter().filter(|_| is_leader) {
             let (raft, peers) = (self.raft.clone(), self.peers.clone());
             let timeout = self.options.election_timeout;
@@ -546,7 +548,7 @@ impl PeriodicWork {
             return;
         }
         let peers = self.peers.clone();
-        let vote = RaftVote::new_committed(term, self.options.member_id);
+        let vote = RaftVote::new_committed(term, self.options.member_id.0);
         let timeout = self.options.election_timeout;
         tokio::spawn(async move {
             let sent_at = Instant::now();
@@ -559,10 +561,10 @@ impl PeriodicWork {
     }
 
     /// Check quorum. A leader that can send but not receive would keep its followers from electing a new one. So after
-    /// one election timeout without acknowledgements, it suspends heartbeats for three election timeouts. The first of
-    /// these allows for a heartbeat that is still queued.
+    /// one election timeout without acknowledgements, it suspends heartbeats for three election timeouts. That leaves
+    /// one for a queued heartbeat to arrive, and two for the followers to time out.
     ///
-    /// We count heartbeats, not time: a leader that was paused, as VMs can be, has not tried anything yet.
+    /// Returns whether to send a heartbeat. Counts heartbeats, not time, so a VM pause does not look like quorum loss.
     fn check_quorum(&mut self) -> bool {
         let acked_at = self.leadership.quorum_acked_at();
         if acked_at != self.quorum_acked_at {
@@ -575,7 +577,7 @@ impl PeriodicWork {
         self.unacked_heartbeats <= heartbeats
     }
 
-    fn count_leader(&mut self, status: &ConsensusStatus) {
+    fn record_leader_change(&mut self, status: &ConsensusStatus) {
         if let Some(leader) = status.leader
             && self.last_leader != Some(leader)
         {
@@ -601,10 +603,10 @@ impl PeriodicWork {
 
     async fn trigger_snapshot(&self) {
         let bytes = self.applied.payload_bytes();
-        let since = bytes.saturating_sub(self.snapshot_at_bytes.load(Ordering::Relaxed));
+        let new_bytes = bytes.saturating_sub(self.snapshot_at_bytes.load(Ordering::Relaxed));
         let has_enough_entries =
             self.leadership.entries_since_snapshot() >= self.options.snapshot_entries;
-        let is_due = (has_enough_entries && since >= self.options.snapshot_log_bytes)
+        let is_due = (has_enough_entries && new_bytes >= self.options.snapshot_log_bytes)
             || self.log_needs_snapshot()
             || self.leadership.snapshot_requested.load(Ordering::Relaxed);
         // A new snapshot purges the log, but a follower receiving the previous snapshot needs the entries after it. If
@@ -650,19 +652,18 @@ impl PeriodicWork {
         }
     }
 
-    /// Pings the peers to find out whether this member was removed. A learner never campaigns, so it would not find
-    /// out otherwise.
+    /// Pings the peers to find out whether this member was removed. Learners never campaign, so they rely on this.
     fn ping_if_isolated(&mut self) {
         self.peers.prune_removed();
         let Role { is_leader, .. } = self.leadership.role();
         let interval = 2 * self.options.election_timeout;
-        let silent = self.contact.silence().is_none_or(|silence| silence > interval);
-        if is_leader || !silent || self.last_ping.elapsed() < interval {
+        let isolated = self.contact.since_leader_contact().is_none_or(|idle| idle > interval);
+        if is_leader || !isolated || self.last_ping.elapsed() < interval {
             return;
         }
         self.last_ping = Instant::now();
         for (member, _) in self.leadership.membership().nodes() {
-            if *member != self.options.member_id {
+            if *member != self.options.member_id.0 {
                 let (peers, member) = (self.peers.clone(), *member);
                 tokio::spawn(async move { peers.ping(member).await });
             }

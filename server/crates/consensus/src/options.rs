@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use metastore_proto::MemberId;
+
 use crate::recovery::StorageHealth;
 
 /// Applied entries between snapshots (etcd's `--snapshot-count`).
@@ -26,7 +28,7 @@ pub struct ConsensusOptions {
     /// The cluster ID. Peers from other clusters are rejected.
     pub cluster_id: u64,
     /// This member's ID.
-    pub member_id: u64,
+    pub member_id: MemberId,
     /// Interval between heartbeats; default 100 ms.
     pub heartbeat_interval: Duration,
     /// etcd's `--election-timeout` E; default 1 s. A follower campaigns between 5/4 E and 7/4 E after
@@ -36,19 +38,18 @@ pub struct ConsensusOptions {
     pub pre_vote: bool,
     /// Applied entries between snapshots; default 10 000.
     pub snapshot_entries: u64,
-    /// Command bytes that must also be applied between snapshots; default 0. A snapshot flushes the memtables, so
+    /// Minimum command bytes applied between snapshots; default 0. A snapshot flushes the memtables, so
     /// small commands should not trigger one often.
     pub snapshot_log_bytes: u64,
     /// Entries retained in the log before the last snapshot; default 5 000.
     pub snapshot_catchup_entries: u64,
-    /// Log size above which fewer entries are retained; default 512 MiB. Applying half of it triggers a snapshot,
+    /// Log size above which fewer entries are retained; default 512 MiB. Applying half this size triggers a snapshot,
     /// regardless of the entry count. Entries after the last snapshot are never purged.
     pub log_bytes_max: u64,
     /// Backpressure limit; default 64 MiB. It applies separately to pending proposals, to the local disk queue, and to
     /// each follower's unacknowledged entries.
     pub in_flight_bytes_max: usize,
-    /// How long a membership change may take before its outcome is reported as unknown;
-    /// default 5 s + 2 E.
+    /// How long a membership change may take before its outcome is reported as unknown; default 5 s + 2 E.
     pub change_timeout: Duration,
     /// How long a snapshot transfer may stall before it is aborted; default 30 s. Its total time is unlimited.
     pub snapshot_progress_timeout: Duration,
@@ -61,7 +62,7 @@ pub struct ConsensusOptions {
 
 impl ConsensusOptions {
     /// Returns the default options for a member.
-    pub fn new(cluster_id: u64, member_id: u64) -> Self {
+    pub fn new(cluster_id: u64, member_id: MemberId) -> Self {
         let election_timeout = Duration::from_secs(1);
         Self {
             cluster_id,

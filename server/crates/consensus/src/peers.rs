@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use metastore_proto::MemberId;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 /// The error of a [`PeerHandler`]. The caller receives its message.
@@ -42,16 +43,13 @@ impl std::fmt::Display for PeerAddress {
     }
 }
 
-/// The application's replicated member list. It is consulted on every connect, so reads must be cheap.
-pub trait PeerDirectory: Send + Sync + 'static {
+/// Looks up peers in the application's member list. Called on every connect, so reads must be cheap.
+pub trait PeerResolver: Send + Sync + 'static {
     /// A member's peer addresses, tried in order. Empty if unknown.
-    fn addresses(&self, member: u64) -> Vec<PeerAddress>;
+    fn addresses(&self, member: MemberId) -> Vec<PeerAddress>;
 
     /// Whether the member was removed from the cluster. If so, its connections are rejected with that reason.
-    fn is_removed(&self, member: u64) -> bool;
-
-    /// Whether it is currently a member.
-    fn is_member(&self, member: u64) -> bool;
+    fn is_removed(&self, member: MemberId) -> bool;
 }
 
 /// A connection to another member.
@@ -70,14 +68,14 @@ pub trait PeerHandler: Send + Sync + 'static {
     /// another runtime.
     fn call(
         &self,
-        from: u64,
+        from: MemberId,
         method: u32,
         body: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, HandlerError>>;
 
-    /// Takes a connection that does not speak the peer protocol, such as HTTP for `/version` or `/members`. `first`
+    /// Takes a connection that does not speak the peer protocol, such as HTTP for `/version` or `/members`. `prefix`
     /// holds the bytes already read. Called on the Raft thread.
-    fn foreign_connection(&self, first: Bytes, stream: BoxedStream);
+    fn foreign_connection(&self, prefix: Bytes, stream: BoxedStream);
 
     /// A peer reported that this member was removed from the cluster. May be called more than once.
     fn removed(&self);

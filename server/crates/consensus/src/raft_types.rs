@@ -110,7 +110,7 @@ impl Payload {
     /// The command, as a slice of the encoded payload.
     pub fn command(&self) -> Option<Bytes> {
         peer::EntryPayload::decode(self.encoded.clone())
-            .expect("the bytes were encoded here or decoded before")
+            .expect("the payload was validated on construction")
             .command
     }
 

@@ -19,7 +19,7 @@ pub(crate) struct ReadIndexRounds {
 }
 
 impl ReadIndexRounds {
-    /// Also returns the receiver for [`crate::read_index_round::run`].
+    /// Creates the queue, and the receiver to pass to [`crate::read_index_round::run`].
     pub(crate) fn new() -> (Self, mpsc::Receiver<Waiter>) {
         let (waiters, receiver) = mpsc::channel(WAITERS_MAX);
         (Self { waiters }, receiver)

@@ -46,8 +46,8 @@ pub(crate) struct RoundContext {
 }
 
 impl RoundContext {
-    /// Counts a failed round. Readers retry when there is no leader, so only errors that reach clients count.
-    fn count(&self, outcome: Result<ReadIndex, ReadIndexError>) {
+    /// Counts a failed round. Only `LeaderChanged` counts, because that error reaches clients.
+    fn count_failure(&self, outcome: Result<ReadIndex, ReadIndexError>) {
         if outcome == Err(ReadIndexError::LeaderChanged) {
             self.counters.read_index_failures.fetch_add(1, Ordering::Relaxed);
         }
@@ -70,7 +70,7 @@ pub(crate) async fn run(context: Arc<RoundContext>, mut receiver: mpsc::Receiver
         let context = context.clone();
         let mut running = Box::pin(async move {
             let outcome = round(&context).await;
-            context.count(outcome);
+            context.count_failure(outcome);
             let _batch = Batch::begin();
             for waiter in waiters {
                 waiter.send(outcome);
@@ -99,7 +99,7 @@ async fn round(context: &RoundContext) -> Result<ReadIndex, ReadIndexError> {
         // Allow for two hops: to the leader, and from there to a quorum.
         let timeout = 2 * context.timeout;
         let read = context.peers.read_index(leader, timeout).await?;
-        // Readers wait only for the index, which this member may have applied with another entry.
+        // Readers wait on the index alone, so check that the local committed log has not diverged from the leader's.
         context.invariants.check_leader(read.term.0, read.index);
         read
     };

@@ -1,11 +1,11 @@
 //! Recovery of a member that has lost log entries or its vote.
 //!
-//! Raft assumes that a member remembers what it has acknowledged. One that does not could elect a leader that lacks a committed
-//! entry, or give a deposed leader a quorum. So it goes through two states:
+//! Raft assumes that a member remembers what it has acknowledged. After data loss, it could elect a leader that lacks
+//! a committed entry, or give a deposed leader a quorum. So the member goes through two states:
 //!
-//! 1. [`Recovery::Unconfirmed`]: it rejects every request, and responds to appends with a nonce. A leader that sees the nonce has a
-//!    quorum of the other voters confirm its term, and sends its vote and the end of its log.
-//! 2. [`Recovery::CatchingUp`]: it replicates as usual, but does not campaign, and votes as if its log reached that far.
+//! 1. [`Recovery::Unconfirmed`]: it rejects every request, and responds to appends with a nonce. The leader then
+//!    confirms its term with a quorum of the other voters, and sends the member its vote and last log position.
+//! 2. [`Recovery::CatchingUp`]: it accepts appends but does not campaign, and votes as if its log had that position.
 //!
 //! A member that discarded an intact log still knows its vote and last position, so it starts in the second state.
 
@@ -25,6 +25,7 @@ use tokio::time::Instant;
 
 use crate::apply::{FatalReporter, RaftNode};
 use crate::entry_log::EntryLog;
+use crate::error::MessageError::{self, Core, NoVote};
 use crate::raft_types::{log_id_from_message, position, vote_from_message};
 use crate::runtime::{Runtime, run_blocking};
 use crate::state_machine::LogPosition;
@@ -85,9 +86,9 @@ pub(crate) struct RecoveryGate {
     health: Arc<dyn StorageHealth>,
     log: Arc<dyn EntryLog>,
     fatal: Arc<FatalReporter>,
-    /// Ties a confirmation to this process. One meant for an earlier process may not cover everything that was lost.
+    /// Ties a confirmation to this process. A confirmation from before a restart may not cover all lost entries.
     nonce: u64,
-    /// By this time, any election that an earlier process of this member voted in is over.
+    /// By this time, any election in which this member voted before restarting is over.
     confirmable_at: Instant,
     is_finishing: AtomicBool,
 }
@@ -163,22 +164,22 @@ impl RecoveryGate {
         &self,
         raft: &RaftNode,
         confirmation: peer::RecoveryConfirmation,
-    ) -> Result<(), String> {
+    ) -> Result<(), MessageError> {
         if self.can_acknowledge() || confirmation.nonce != self.nonce {
             return Ok(());
         }
         let heartbeat = AppendEntriesRequest {
-            vote: vote_from_message(confirmation.vote.ok_or("the confirmation has no vote")?),
+            vote: vote_from_message(confirmation.vote.ok_or(NoVote("confirmation"))?),
             prev_log_id: None,
             entries: Vec::new(),
             leader_commit: None,
         };
-        let response = raft.append_entries(heartbeat).await.map_err(|error| error.to_string())?;
+        let response = raft.append_entries(heartbeat).await.map_err(|error| Core(error.into()))?;
         if let AppendEntriesResponse::HigherVote(vote) = response {
-            // Keeping it is safe. The next append reports it, and the leader steps down.
+            // Keeping the higher vote is safe. The next append response reports it, and the leader steps down.
             tracing::info!(%vote, "this member has a newer vote than the confirmed leader");
         }
-        self.wait_durable().await.map_err(|error| error.to_string())?;
+        self.wait_durable().await?;
         if !self.can_acknowledge() {
             let lost = confirmation.last_log.map(log_id_from_message).map(position);
             tracing::info!(until = ?lost, "a quorum has confirmed the leader; catching up");

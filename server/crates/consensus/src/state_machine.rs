@@ -13,7 +13,7 @@ pub enum EntryPayload {
     Blank,
     /// A proposed command.
     Command(Bytes),
-    /// A membership change. Holds the application's part (a `MembershipCommand`), which may be empty.
+    /// A membership change, with the application's encoded `MembershipCommand`, which may be empty.
     Membership(Bytes),
 }
 
@@ -24,7 +24,7 @@ pub type Responder = Box<dyn FnOnce() + Send>;
 pub struct CommittedEntry {
     /// The entry's log position.
     pub position: LogPosition,
-    /// Its payload.
+    /// The entry's payload.
     pub payload: EntryPayload,
     /// Set if the entry was proposed on this member and the proposer is still waiting.
     pub responder: Option<Responder>,
@@ -62,7 +62,7 @@ pub struct StateMachineError(pub String);
 /// [`StateMachine::apply`] is never called concurrently. It receives every committed entry after
 /// [`StateMachine::applied`] exactly once and in order. Snapshots are built concurrently with it.
 pub trait StateMachine: Send + Sync + 'static {
-    /// The last applied position, as an in-memory read.
+    /// The last applied position and membership. Must not read from disk.
     fn applied(&self) -> AppliedState;
 
     /// Applies entries in order. `memberships` holds the [`AppliedState::membership`] to store for each

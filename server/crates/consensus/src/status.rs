@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use metastore_proto::Term;
+use metastore_proto::{MemberId, Term};
 
 use crate::state_machine::LogPosition;
 
@@ -12,7 +12,7 @@ use crate::state_machine::LogPosition;
 pub struct ReadIndex {
     /// A read is linearizable once this position is applied. Pass it to [`crate::Consensus::wait_applied`].
     pub index: Option<LogPosition>,
-    /// Term in which the leader responded.
+    /// The term in which the leader responded.
     pub term: Term,
 }
 
@@ -21,9 +21,9 @@ pub struct ReadIndex {
 pub struct ConsensusStatus {
     /// The current term.
     pub term: Term,
-    /// The leader, or `None` if it is unknown or has been out of contact for an election timeout. On the leader
-    /// itself, that means contact with a quorum.
-    pub leader: Option<u64>,
+    /// The leader, or `None` if it is unknown or has been silent for an election timeout. A leader reports `None` if it
+    /// has had no contact with a quorum for that long.
+    pub leader: Option<MemberId>,
     /// Whether this member is the leader. False whenever `leader` is `None`.
     pub is_leader: bool,
     /// Whether this member is a learner.
@@ -35,20 +35,20 @@ pub struct ConsensusStatus {
     /// Last entry of the log.
     pub last_log: Option<LogPosition>,
     /// Voters of the latest membership in the log.
-    pub voters: BTreeSet<u64>,
+    pub voters: BTreeSet<MemberId>,
     /// Learners of the latest membership in the log.
-    pub learners: BTreeSet<u64>,
+    pub learners: BTreeSet<MemberId>,
 }
 
 /// A peer's replication progress, as seen by the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerProgress {
     /// The peer's ID.
-    pub id: u64,
-    /// Last entry known to be in its log.
+    pub id: MemberId,
+    /// Last entry known to be in the peer's log (Raft's match index).
     pub matched: Option<LogPosition>,
     /// Time since its last response in this term, if any.
     pub last_contact: Option<Duration>,
-    /// How long it has been continuously responsive, or `None` if it is not.
+    /// How long the peer has been continuously responsive, or `None` if it is unresponsive.
     pub active_for: Option<Duration>,
 }

@@ -1,10 +1,11 @@
-//! Internals exported for this crate's tests. They are a separate binary, so the crate is compiled only once for both
-//! them and the server.
+//! Internals exported for the integration tests. Unit tests would require compiling this crate a second time.
 
 use std::io;
 use std::sync::Arc;
 
-use crate::apply::{AppliedClock, FatalReporter};
+use metastore_proto::MemberId;
+
+use crate::apply::{AppliedWatermark, FatalReporter};
 use crate::entry_log::EntryLog;
 use crate::peers::PeerHandler;
 use crate::state_machine::StateMachine;
@@ -33,7 +34,7 @@ pub fn adapters(
     let (adapter, _thread) = StateMachineAdapter::with_thread(
         state_machine,
         log.clone(),
-        Arc::new(AppliedClock::default()),
+        Arc::new(AppliedWatermark::default()),
         Arc::new(FatalReporter::new(handler)),
         Arc::default(),
     )?;
@@ -49,7 +50,7 @@ pub fn invariants(
     state_machine: Arc<dyn StateMachine>,
     handler: Arc<dyn PeerHandler>,
 ) -> io::Result<Invariants> {
-    crate::align_log(&*log, &*state_machine, 0)?;
+    crate::align_log(&*log, &*state_machine, MemberId(0))?;
     let health = Arc::new(parking_lot::Mutex::new(None));
     Invariants::new(log, state_machine, Arc::new(FatalReporter::new(handler)), health)
 }

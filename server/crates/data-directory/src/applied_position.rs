@@ -31,7 +31,7 @@ pub fn encode(applied: &AppliedState) -> Bytes {
 /// The inverse of [`encode`].
 ///
 /// # Errors
-/// A `DecodeError` if the bytes are malformed.
+/// A `DecodeError` if the bytes are malformed. Treat it as corruption.
 pub fn decode(stored: Bytes) -> Result<AppliedState, prost::DecodeError> {
     if stored.is_empty() {
         return Ok(AppliedState::default());
@@ -46,7 +46,7 @@ pub fn decode(stored: Bytes) -> Result<AppliedState, prost::DecodeError> {
 /// Decodes the row from a member's own store. A missing row means that nothing has been applied.
 ///
 /// # Errors
-/// [`EngineError::Corrupt`] if the row is malformed.
+/// [`EngineError::Corrupt`] if the row is malformed. The store needs a repair.
 pub fn decode_row(stored: Option<Bytes>) -> Result<AppliedState, EngineError> {
     decode(stored.unwrap_or_default()).map_err(|error| {
         EngineError::Corrupt(format!("the stored applied position is damaged ({error})"))
@@ -56,7 +56,7 @@ pub fn decode_row(stored: Option<Bytes>) -> Result<AppliedState, EngineError> {
 /// Reads a store's applied state.
 ///
 /// # Errors
-/// An [`EngineError`] if the read fails or the row is corrupt.
+/// An [`EngineError`] if the read fails or the row is corrupt. Do not use the store.
 pub fn read(reader: &Reader) -> Result<AppliedState, EngineError> {
     decode_row(reader.get_row(Table::Meta, APPLIED_KEY)?)
 }

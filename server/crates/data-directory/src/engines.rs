@@ -1,7 +1,7 @@
 //! The on-disk layout of the engine and its snapshots.
 //!
 //! ```text
-//! <data-dir>/member/store/CURRENT      name of the live generation
+//! <data-dir>/member/store/CURRENT      the live generation <n>; installing a snapshot starts a new one
 //! <data-dir>/member/store/<n>/         the engine's files (RocksDB); absent for the memory engine
 //! <data-dir>/member/snapshot/<index>/  snapshots; the newest is the memory engine's state
 //! <data-dir>/member/snapshot/unfinished-<n>/  a snapshot being written, or left over from a crash
@@ -189,7 +189,8 @@ impl EngineDirectory {
     /// size of each read.
     ///
     /// # Errors
-    /// [`EngineError::Corrupt`] if a file is damaged or missing, or [`EngineError::Io`] if it cannot be read.
+    /// [`EngineError::Corrupt`] if a file is damaged or missing: discard the snapshot. [`EngineError::Io`] may be
+    /// transient.
     pub fn verify(
         &self,
         directory: &Path,
@@ -205,7 +206,7 @@ impl EngineDirectory {
     /// Verifies the files of the live `engine`. Uses a checkpoint, because the engine would read from its caches.
     ///
     /// # Errors
-    /// [`EngineError::Corrupt`] if a file is damaged or missing. Other errors mean that the check could not run.
+    /// [`EngineError::Corrupt`] if a file is damaged or missing, which needs a repair. After other errors, retry later.
     pub fn verify_live(
         &self,
         engine: &dyn Engine,
@@ -241,7 +242,7 @@ impl EngineDirectory {
         )))
     }
 
-    /// Reads a snapshot's marker. A damaged marker is rebuilt from the snapshot.
+    /// Reads the applied state from a snapshot's `COMPLETE` file. Rebuilds that file if it is damaged.
     fn read_marker(&self, directory: &Path) -> Result<AppliedState, EngineError> {
         let marker = directory.join(COMPLETE_MARKER);
         if let Some(applied) = fs::read(&marker).ok().and_then(|bytes| decode_marker(&bytes)) {
@@ -270,8 +271,8 @@ impl EngineDirectory {
     /// Returns the newest complete snapshot and deletes all others. Call it only at startup.
     ///
     /// # Errors
-    /// [`EngineError::Io`] if the disk fails, [`EngineError::Corrupt`] if both a snapshot and its marker are damaged,
-    /// or [`EngineError::Storage`] if a snapshot belongs to the other engine.
+    /// [`EngineError::Io`] if the disk fails, [`EngineError::Corrupt`] if both a snapshot and its marker are damaged, or
+    /// [`EngineError::Storage`] if a snapshot belongs to the other engine. Do not start the member.
     pub fn newest_snapshot(&self) -> Result<Option<SnapshotFiles>, EngineError> {
         let root = self.root.join("snapshot");
         let mut newest: Option<SnapshotFiles> = None;
@@ -360,8 +361,7 @@ impl EngineDirectory {
         incoming: &Path,
         replaced: SharedEngine,
     ) -> Result<(SharedEngine, SnapshotFiles), EngineError> {
-        // At startup, this may be the member's own snapshot, if the store is behind it. A received snapshot has
-        // already been verified.
+        // Received snapshots are already verified. A local one, installed at startup if the store lags it, is not.
         if incoming != self.root.join("incoming") {
             self.verify(incoming, &mut |_| {})?;
         }
@@ -391,7 +391,7 @@ impl EngineDirectory {
     }
 }
 
-/// A marker is the applied position with its checksum as one more protobuf field: number 15, fixed32.
+/// Encodes the applied state, followed by its CRC32C as protobuf field 15 (fixed32).
 fn encode_marker(applied: &AppliedState) -> Vec<u8> {
     let position = applied_position::encode(applied);
     [&position[..], &[15 << 3 | 5], &crc32c::crc32c(&position).to_le_bytes()].concat()
@@ -425,7 +425,7 @@ fn remove_when_unused<T: ?Sized + Send + Sync + 'static>(
         }
         drop(replaced);
         let Some(directory) = directory else { return };
-        // Remove the marker first, so that a half-deleted snapshot cannot pass for a complete one.
+        // Remove the marker first, so that a half-deleted snapshot is not mistaken for a complete one.
         let _ = fs::remove_file(directory.join(COMPLETE_MARKER));
         if let Err(error) = remove_directory_slowly(&directory) {
             tracing::warn!(

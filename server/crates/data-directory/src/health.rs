@@ -23,11 +23,9 @@ const FILE_NAME: &str = "health.json";
 const REPAIRS_MAX: usize = 3;
 const REPAIR_WINDOW_SECONDS: u64 = 60 * 60;
 
-/// Advice for a member that has reached that limit.
-pub(crate) const DISK_KEEPS_FAILING: &str = "this member was repaired 3 times within an hour, so its disk keeps failing: \
+pub(crate) const FAILING_DISK_ADVICE: &str = "this member was repaired 3 times within an hour, so its disk keeps failing: \
     replace the disk, remove the member from the cluster and add it again";
-/// Advice for a member that cannot be repaired.
-pub(crate) const ONLY_COPY: &str = "no other member can repair it, and nothing was deleted: restore a snapshot, or \
+pub(crate) const UNREPAIRABLE_ADVICE: &str = "no other member can repair it, and nothing was deleted: restore a snapshot, or \
     salvage the data as docs/self-healing.md describes";
 
 /// The corrupt part, in order of severity. Repairing one also repairs the less severe ones.
@@ -47,9 +45,9 @@ pub enum Part {
 pub struct Corruption {
     /// The corrupt part.
     pub part: Part,
-    /// The error that revealed it.
+    /// The error that revealed the corruption.
     pub reason: String,
-    /// Whether the next start repairs it. Otherwise the member starts, and serves what it can read.
+    /// Whether a repair is scheduled for the next start. If not, the member starts and serves the readable data.
     pub(crate) is_due: bool,
     /// The previous process's in-memory log state, which is accurate even if the files are corrupt.
     #[serde(default)]
@@ -236,7 +234,7 @@ impl Health {
         self.record.lock().repair.as_ref().map(|repair| repair.part)
     }
 
-    /// Counts a corrupt snapshot. No repair is needed, because the member rebuilds it.
+    /// Counts a corrupt snapshot. No repair is needed, because the member builds a new snapshot.
     pub fn record_corrupt_snapshot(&self) {
         self.update_best_effort(|record| record.totals.detections += 1);
     }
@@ -264,7 +262,7 @@ impl Health {
         scheduled.is_ok() && self.corruption().is_some()
     }
 
-    /// Saves the log state of a member that has stopped for a repair, so that it need not wait for a quorum of the others.
+    /// Saves the vote and last log position before a repair, so that recovery needs no confirmation from a quorum.
     pub fn save_log_summary(&self, state: LogState) {
         self.update_best_effort(|record| {
             if let Some(corruption) = record.corruption.as_mut().filter(|recorded| recorded.is_due)
@@ -295,7 +293,7 @@ impl Health {
     /// Records that `--force-new-cluster` has durably made this the only member. Its log is now authoritative.
     ///
     /// # Errors
-    /// An I/O error if the record cannot be written.
+    /// An I/O error if the record cannot be written. Do not start the member.
     pub fn record_forced_new_cluster(&self) -> io::Result<()> {
         self.update(|record| {
             record.repair = None;
@@ -330,22 +328,22 @@ impl Health {
     pub fn problem(&self) -> Option<String> {
         let record = self.record.lock();
         if let Some(Corruption { reason, .. }) = &record.corruption {
-            let next = if record.peer_urls.is_empty() {
+            let advice = if record.peer_urls.is_empty() {
                 "no other member can repair it, and it may not start again: stop all writers and save a snapshot now; \
                  then restore a snapshot, or salvage the data as docs/self-healing.md describes"
             } else if record.is_rate_limited() {
-                DISK_KEEPS_FAILING
+                FAILING_DISK_ADVICE
             } else {
                 "the repair begins when a member with intact storage is the leader"
             };
-            return Some(format!("{CORRUPT}: {next}; the cause: {reason}"));
+            return Some(format!("{CORRUPT}: {advice}; the cause: {reason}"));
         }
         let repair = record.repair.as_ref()?;
-        let next = match repair.step {
+        let advice = match repair.step {
             Step::CatchUp => "it needs a leader to catch up with",
             _ => "it needs a leader that a quorum of the other members confirms",
         };
-        Some(format!("{REPAIRING}: {next}; the cause: {}", repair.reason))
+        Some(format!("{REPAIRING}: {advice}; the cause: {}", repair.reason))
     }
 }
 

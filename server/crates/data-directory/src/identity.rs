@@ -3,22 +3,29 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use metastore_proto::MemberId;
 use serde::{Deserialize, Serialize};
 
 use crate::metadata_file;
 
 const FILE_NAME: &str = "identity.json";
 
+/// Stores a member ID as a plain JSON number.
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "MemberId")]
+struct StoredId(u64);
+
 /// A member of the initial cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SeedMember {
     /// The member ID.
-    pub id: u64,
-    /// The name from the command line.
+    #[serde(with = "StoredId")]
+    pub id: MemberId,
+    /// The member name.
     pub name: String,
     /// Peer URLs.
     pub peer_urls: Vec<String>,
-    /// Whether it is a learner.
+    /// Whether the member is a learner.
     #[serde(default)]
     pub is_learner: bool,
 }
@@ -29,7 +36,8 @@ pub struct Identity {
     /// The cluster ID.
     pub cluster_id: u64,
     /// The member ID.
-    pub member_id: u64,
+    #[serde(with = "StoredId")]
+    pub member_id: MemberId,
     /// Whether this is a founding member, which bootstraps the cluster from `seeds`.
     pub forms_cluster: bool,
     /// Whether the log has been created. If so, missing log files mean that acknowledged entries were lost.
@@ -65,7 +73,7 @@ pub fn read(member_directory: &Path) -> io::Result<Option<Identity>> {
 /// Writes the identity durably.
 ///
 /// # Errors
-/// An I/O error if writing or syncing fails.
+/// An I/O error if writing or syncing fails. Do not start the member.
 pub fn write(member_directory: &Path, identity: &Identity) -> io::Result<()> {
     metadata_file::write(&path(member_directory), identity)
 }

@@ -3,11 +3,12 @@
 //! All members of a new cluster derive the same IDs from the same flags, so no coordination is needed. We use etcd's
 //! algorithm because tools and snapshot restores compute the IDs too.
 
+use metastore_proto::MemberId;
 use sha1::{Digest, Sha1};
 
 /// The ID of a founding member: a hash of its sorted peer URLs and `--initial-cluster-token`.
 #[must_use]
-pub fn member_id<U: ToString>(peer_urls: &[U], token: &str) -> u64 {
+pub fn member_id<U: ToString>(peer_urls: &[U], token: &str) -> MemberId {
     let urls: Vec<_> = peer_urls.iter().map(ToString::to_string).collect();
     hash_member_id(&urls, token, None)
 }
@@ -16,11 +17,11 @@ pub fn member_id<U: ToString>(peer_urls: &[U], token: &str) -> u64 {
 ///
 /// The timestamp gives a host a new ID when it is removed and added again. IDs are never reused.
 #[must_use]
-pub fn added_member_id(peer_urls: &[String], token: &str, unix_seconds: i64) -> u64 {
+pub fn added_member_id(peer_urls: &[String], token: &str, unix_seconds: i64) -> MemberId {
     hash_member_id(peer_urls, token, Some(unix_seconds))
 }
 
-fn hash_member_id(peer_urls: &[String], token: &str, unix_seconds: Option<i64>) -> u64 {
+fn hash_member_id(peer_urls: &[String], token: &str, unix_seconds: Option<i64>) -> MemberId {
     let mut urls: Vec<&str> = peer_urls.iter().map(String::as_str).collect();
     urls.sort_unstable();
     let mut hash = Sha1::new();
@@ -31,17 +32,17 @@ fn hash_member_id(peer_urls: &[String], token: &str, unix_seconds: Option<i64>) 
     if let Some(seconds) = unix_seconds {
         hash.update(seconds.to_string().as_bytes());
     }
-    first_eight_bytes(&hash.finalize())
+    MemberId(first_eight_bytes(&hash.finalize()))
 }
 
 /// The cluster ID: a hash of the sorted IDs of the founding members.
 #[must_use]
-pub fn cluster_id(member_ids: impl IntoIterator<Item = u64>) -> u64 {
-    let mut ids: Vec<u64> = member_ids.into_iter().collect();
+pub fn cluster_id(member_ids: impl IntoIterator<Item = MemberId>) -> u64 {
+    let mut ids: Vec<MemberId> = member_ids.into_iter().collect();
     ids.sort_unstable();
     let mut hash = Sha1::new();
     for id in ids {
-        hash.update(id.to_be_bytes());
+        hash.update(id.0.to_be_bytes());
     }
     first_eight_bytes(&hash.finalize())
 }
@@ -72,7 +73,7 @@ mod tests {
             member_id(&urls("http://a:1,http://b:1"), "t"),
             member_id(&urls("http://b:1,http://a:1"), "t")
         );
-        assert_eq!(cluster_id([1, 2, 3]), cluster_id([3, 2, 1]));
+        assert_eq!(cluster_id([1, 2, 3].map(MemberId)), cluster_id([3, 2, 1].map(MemberId)));
     }
 
     #[test]

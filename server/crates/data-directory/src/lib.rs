@@ -10,7 +10,7 @@
 //! rows of the engine                applied index, member list    applied_position, members
 //! ```
 //!
-//! This crate defines file names and formats. The `member` crate applies commands to them.
+//! The last column names the modules. This crate defines the formats, and the `member` crate applies Raft commands.
 
 pub mod applied_position;
 pub mod engines;

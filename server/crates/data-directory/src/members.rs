@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::internal::{MemberRecord, membership_command::Change};
-use metastore_proto::version;
 use metastore_proto::version::Version;
+use metastore_proto::{MemberId, version};
 use metastore_store::Reader;
 use metastore_store::engine::{EngineError, Table};
 use prost::Message;
@@ -20,39 +20,39 @@ pub const DOWNGRADE_KEY: &[u8] = b"downgrade";
 
 /// The member list and cluster version at one point in the log.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Directory {
-    /// Members by ID, in the order that MemberList returns them.
-    pub members: BTreeMap<u64, MemberRecord>,
+pub struct MemberList {
+    /// Members by ID, in the order that the MemberList RPC returns them.
+    pub members: BTreeMap<MemberId, MemberRecord>,
     /// Tombstones for removed IDs. Reusing an ID could lose acknowledged data.
-    pub removed: BTreeSet<u64>,
+    pub removed: BTreeSet<MemberId>,
     /// The lowest version among the members, as `major.minor.0`. `None` until the leader has decided it.
     pub cluster_version: Option<String>,
     /// The target version, if a downgrade is in progress.
     pub downgrade_target: Option<String>,
 }
 
-impl Directory {
+impl MemberList {
     /// The voting members.
     pub fn voters(&self) -> impl Iterator<Item = &MemberRecord> {
         self.members.values().filter(|member| !member.is_learner)
     }
 
     /// Whether `id` is a learner of this cluster.
-    pub fn is_learner(&self, id: u64) -> bool {
+    pub fn is_learner(&self, id: MemberId) -> bool {
         self.members.get(&id).is_some_and(|member| member.is_learner)
     }
 
-    /// Reads the stored directory.
+    /// Reads the member list from the store.
     pub fn load(reader: &Reader) -> Result<Self, EngineError> {
         Self::decode(reader.scan_rows(Table::Members, b"")?)
     }
 
-    /// Decodes the directory from the rows of its table.
+    /// Decodes the rows of [`Table::Members`].
     ///
     /// # Errors
-    /// [`EngineError::Corrupt`] if a member record is malformed.
+    /// [`EngineError::Corrupt`] if a member record is malformed. The store needs a repair.
     pub fn decode(rows: Vec<(Bytes, Bytes)>) -> Result<Self, EngineError> {
-        let mut directory = Self::default();
+        let mut member_list = Self::default();
         for (key, value) in rows {
             if let Some(id) = key.strip_prefix(MEMBER_PREFIX) {
                 let record = MemberRecord::decode(value).map_err(|error| {
@@ -60,39 +60,39 @@ impl Directory {
                         "the stored record of member {id:02x?} is damaged ({error})"
                     ))
                 })?;
-                directory.members.insert(record.id, record);
+                member_list.members.insert(record.id(), record);
             } else if let Some(id) = key.strip_prefix(REMOVED_PREFIX) {
                 if let Ok(id) = id.try_into() {
-                    directory.removed.insert(u64::from_be_bytes(id));
+                    member_list.removed.insert(MemberId(u64::from_be_bytes(id)));
                 }
             } else if key.as_ref() == CLUSTER_VERSION_KEY {
-                directory.cluster_version = Some(String::from_utf8_lossy(&value).into_owned());
+                member_list.cluster_version = Some(String::from_utf8_lossy(&value).into_owned());
             } else if key.as_ref() == DOWNGRADE_KEY {
-                directory.downgrade_target = Some(String::from_utf8_lossy(&value).into_owned());
+                member_list.downgrade_target = Some(String::from_utf8_lossy(&value).into_owned());
             }
         }
-        Ok(directory)
+        Ok(member_list)
     }
 }
 
-/// Encodes a directory as rows, to seed a new store.
-pub fn rows(directory: &Directory) -> Vec<(Bytes, Bytes)> {
-    let members = directory.members.values();
+/// Encodes the member list as rows, to seed a new store.
+pub fn rows(member_list: &MemberList) -> Vec<(Bytes, Bytes)> {
+    let members = member_list.members.values();
     let mut rows: Vec<(Bytes, Bytes)> =
-        members.map(|member| (member_key(member.id), member.encode_to_vec().into())).collect();
-    let removed = directory.removed.iter();
+        members.map(|member| (member_key(member.id()), member.encode_to_vec().into())).collect();
+    let removed = member_list.removed.iter();
     rows.extend(removed.map(|id| (removed_key(*id), Bytes::new())));
-    if let Some(version) = &directory.cluster_version {
+    if let Some(version) = &member_list.cluster_version {
         let key = Bytes::from_static(CLUSTER_VERSION_KEY);
         rows.push((key, version.clone().into()));
     }
-    if let Some(target) = &directory.downgrade_target {
+    if let Some(target) = &member_list.downgrade_target {
         rows.push((Bytes::from_static(DOWNGRADE_KEY), target.clone().into()));
     }
     rows
 }
 
-impl Directory {
+impl MemberList {
     /// The cluster version, or `None` until it has been decided.
     pub fn version(&self) -> Option<Version> {
         self.cluster_version.as_deref()?.parse().ok()
@@ -103,8 +103,7 @@ impl Directory {
         self.downgrade_target.as_deref()?.parse().ok()
     }
 
-    /// The storage version, once decided. It tracks the cluster version, and signals that a member is ready to
-    /// downgrade.
+    /// The storage version, which follows the cluster version. Tools poll it to see when a member can be downgraded.
     pub fn storage_version(&self) -> Option<Version> {
         self.version().filter(|version| *version != Version::OLDEST)
     }
@@ -122,7 +121,7 @@ impl Directory {
         (binary < cluster).then(|| {
             format!(
                 "invalid downgrade; server version is lower than determined cluster version \
-                 (server {}, cluster {}): start the newer version, or begin a downgrade there \
+                 (server {}, cluster {}): run the newer version, or use it to enable a downgrade \
                  first",
                 version::ETCD_VERSION,
                 cluster.short()
@@ -133,10 +132,12 @@ impl Directory {
     /// Whether the member list already reflects this change.
     pub fn reflects(&self, change: &Change) -> bool {
         match change {
-            Change::Add(member) => self.members.contains_key(&member.id),
-            Change::Remove(id) => !self.members.contains_key(id),
-            Change::Promote(id) => self.members.get(id).is_some_and(|member| !member.is_learner),
-            Change::ForceSingle(id) => self.members.keys().eq([id]),
+            Change::Add(member) => self.members.contains_key(&member.id()),
+            Change::Remove(id) => !self.members.contains_key(&MemberId(*id)),
+            Change::Promote(id) => {
+                self.members.get(&MemberId(*id)).is_some_and(|member| !member.is_learner)
+            }
+            Change::ForceSingle(id) => self.members.keys().eq([&MemberId(*id)]),
         }
     }
 
@@ -144,10 +145,10 @@ impl Directory {
     pub fn check_change(&self, change: &Change, learners_max: usize) -> Result<(), EtcdError> {
         match change {
             Change::Add(member) => {
-                if self.removed.contains(&member.id) {
+                if self.removed.contains(&member.id()) {
                     return Err(EtcdError::MemberNotFound);
                 }
-                if self.members.contains_key(&member.id) {
+                if self.members.contains_key(&member.id()) {
                     return Err(EtcdError::MemberExist);
                 }
                 let is_url_in_use = self
@@ -165,13 +166,13 @@ impl Directory {
                 Ok(())
             }
             Change::Remove(id) => {
-                if self.members.contains_key(id) {
+                if self.members.contains_key(&MemberId(*id)) {
                     Ok(())
                 } else {
                     Err(EtcdError::MemberNotFound)
                 }
             }
-            Change::Promote(id) => match self.members.get(id) {
+            Change::Promote(id) => match self.members.get(&MemberId(*id)) {
                 None => Err(EtcdError::MemberNotFound),
                 Some(member) if !member.is_learner => Err(EtcdError::MemberNotLearner),
                 Some(_) => Ok(()),
@@ -183,13 +184,13 @@ impl Directory {
 }
 
 /// The key of a member's row.
-pub fn member_key(id: u64) -> Bytes {
-    [MEMBER_PREFIX, &id.to_be_bytes()].concat().into()
+pub fn member_key(id: MemberId) -> Bytes {
+    [MEMBER_PREFIX, &id.0.to_be_bytes()].concat().into()
 }
 
 /// The key of a removed member's tombstone.
-pub fn removed_key(id: u64) -> Bytes {
-    [REMOVED_PREFIX, &id.to_be_bytes()].concat().into()
+pub fn removed_key(id: MemberId) -> Bytes {
+    [REMOVED_PREFIX, &id.0.to_be_bytes()].concat().into()
 }
 
 #[cfg(test)]
@@ -198,12 +199,12 @@ mod tests {
 
     #[test]
     fn a_binary_older_than_the_cluster_is_rejected() {
-        let mut directory = Directory::default();
-        assert_eq!(directory.check_binary_version(), None);
-        directory.cluster_version = Some("3.7.0".to_owned());
-        assert_eq!(directory.check_binary_version(), None);
-        directory.cluster_version = Some("3.8.0".to_owned());
-        let text = directory.check_binary_version().expect("refused");
+        let mut member_list = MemberList::default();
+        assert_eq!(member_list.check_binary_version(), None);
+        member_list.cluster_version = Some("3.7.0".to_owned());
+        assert_eq!(member_list.check_binary_version(), None);
+        member_list.cluster_version = Some("3.8.0".to_owned());
+        let text = member_list.check_binary_version().expect("an error");
         assert!(text.starts_with("invalid downgrade; server version is lower"));
     }
 }

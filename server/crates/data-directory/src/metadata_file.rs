@@ -1,6 +1,6 @@
 //! Small metadata files: a JSON object with a `checksum` field, stored twice.
 //!
-//! The second file is `<name>.copy`. It is written last, so it is never newer than the first.
+//! The second file is `<name>.copy`. It is written last, so it is never newer than the primary file.
 
 use std::fs;
 use std::io::{self, Write};
@@ -23,20 +23,20 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     path.into()
 }
 
-/// Covers the keys and values, but not their order or whitespace.
+/// Checksums the keys and values, but not their order or whitespace.
 fn checksum(object: &Value) -> u32 {
     let mut object = object.clone();
     object.sort_all_objects();
     crc32c::crc32c(object.to_string().as_bytes())
 }
 
-fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
-    let mut object: Value = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
+fn decode<T: DeserializeOwned>(bytes: &[u8]) -> serde_json::Result<T> {
+    let mut object: Value = serde_json::from_slice(bytes)?;
     let stored = object.as_object_mut().and_then(|fields| fields.remove(CHECKSUM));
     if stored != Some(checksum(&object).into()) {
-        return Err("checksum mismatch".into());
+        return Err(serde::de::Error::custom("checksum mismatch"));
     }
-    serde_json::from_value(object).map_err(|error| error.to_string())
+    serde_json::from_value(object)
 }
 
 /// Reads the file, falling back to its copy, and repairs whichever is damaged. Returns `None` if neither exists.
@@ -49,27 +49,29 @@ pub(crate) fn read<T: Serialize + DeserializeOwned>(
     path: &Path,
     legacy: impl FnOnce(&[u8]) -> Option<T>,
 ) -> io::Result<Option<T>> {
-    let (first, copy) = (fs::read(path), fs::read(copy_of(path)));
+    let (primary, copy) = (fs::read(path), fs::read(copy_of(path)));
     let is_missing = |file: &io::Result<Vec<u8>>| {
         file.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
     };
     let decoded = |file: &io::Result<Vec<u8>>| {
-        file.as_deref().map_err(ToString::to_string).and_then(decode::<T>)
+        file.as_deref().map_err(serde::de::Error::custom).and_then(decode::<T>)
     };
-    let value = match (decoded(&first), decoded(&copy)) {
-        (Ok(value), Ok(_)) if first.as_ref().ok() == copy.as_ref().ok() => return Ok(Some(value)),
+    let value = match (decoded(&primary), decoded(&copy)) {
+        (Ok(value), Ok(_)) if primary.as_ref().ok() == copy.as_ref().ok() => {
+            return Ok(Some(value));
+        }
         (Ok(value), _) => value,
         (Err(reason), Ok(value)) => {
-            tracing::warn!(file = %path.display(), reason, "restoring a metadata file from its copy");
+            tracing::warn!(file = %path.display(), %reason, "restoring a metadata file from its copy");
             value
         }
-        _ if is_missing(&first) && is_missing(&copy) => return Ok(None),
+        _ if is_missing(&primary) && is_missing(&copy) => return Ok(None),
         (Err(reason), Err(_)) => {
-            let bytes = match first {
+            let bytes = match primary {
                 Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
                     return Err(with_path(&error, "read", path));
                 }
-                first => first.ok().filter(|_| is_missing(&copy)),
+                primary => primary.ok().filter(|_| is_missing(&copy)),
             };
             bytes.as_deref().and_then(legacy).ok_or_else(|| {
                 let text =

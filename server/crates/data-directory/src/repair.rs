@@ -2,9 +2,9 @@
 //!
 //! | Problem | Quarantined | Then |
 //! |---|---|---|
-//! | The log has lost its tail | nothing | waits for a confirmed leader |
-//! | The log is corrupt or missing | the log | waits for a confirmed leader |
-//! | The store is corrupt, or its hash differs | store, snapshot and log | catches up; keeps its vote and the end of its log |
+//! | The log has lost its tail | nothing | waits until a quorum of the others confirms a leader |
+//! | The log is corrupt or missing | the log | waits until a quorum of the others confirms a leader |
+//! | The store is corrupt, or its hash differs | store, snapshot and log | catches up; keeps its vote and last log position |
 //! | The store of a single member is corrupt | the store | replays its own snapshot and log, if they are intact |
 //!
 //! The log is discarded with the store, because a leader only sends a snapshot to a member that lacks entries.
@@ -22,7 +22,8 @@ use metastore_telemetry::recent::event;
 
 use crate::engines::EngineDirectory;
 use crate::health::{
-    Corruption, DISK_KEEPS_FAILING, Health, LogSummary, ONLY_COPY, Part, Record, Repair, Step,
+    Corruption, FAILING_DISK_ADVICE, Health, LogSummary, Part, Record, Repair, Step,
+    UNREPAIRABLE_ADVICE,
 };
 
 /// Why a member's storage cannot be opened. A restart alone will not help.
@@ -33,7 +34,7 @@ pub enum RepairError {
     Unrepairable {
         /// The error that revealed the corruption.
         reason: String,
-        /// The next step for the operator.
+        /// The next step for the administrator.
         advice: &'static str,
     },
     /// The log could not be opened.
@@ -47,9 +48,9 @@ pub enum RepairError {
     Io(#[from] io::Error),
 }
 
-const FORCED: &str = "--force-new-cluster would make it the only copy: start without that option so that this member \
+const FORCE_NEW_CLUSTER_ADVICE: &str = "--force-new-cluster would make the corrupt data the only copy: start without that option so that this member \
     repairs itself, use it on an intact member, or salvage the data as docs/self-healing.md describes";
-const WRONG_WAL_DIRECTORY: &str = "start with the previous --wal-dir, and mount its volume; to have the log rebuilt from the other \
+const WAL_DIRECTORY_ADVICE: &str = "start with the previous --wal-dir, and mount its volume; to have the log rebuilt from the other \
     members, create the directory with an empty file named lock";
 
 /// A member's storage at startup.
@@ -58,9 +59,9 @@ pub struct Storage<'a> {
     pub engines: &'a EngineDirectory,
     /// `<data-dir>/member`.
     pub member_directory: &'a Path,
-    /// The log's disk.
+    /// The file system that holds the Raft log.
     pub disk: &'a dyn Disk,
-    /// The log directory.
+    /// The Raft log (WAL) directory.
     pub log_directory: &'a Path,
     /// Whether `--wal-dir` is set. If so, an empty directory may be an unmounted volume.
     pub is_log_elsewhere: bool,
@@ -68,7 +69,7 @@ pub struct Storage<'a> {
     pub open_log: &'a dyn Fn() -> Result<RaftLog, LogError>,
     /// Whether an earlier run created the log.
     pub log_exists: bool,
-    /// `--force-new-cluster`: the operator accepts the loss of missing log entries.
+    /// `--force-new-cluster`: the administrator accepts the loss of missing log entries.
     pub is_forced: bool,
 }
 
@@ -93,7 +94,7 @@ impl Storage<'_> {
             if self.is_forced && repair.part != Part::Log {
                 return Err(RepairError::Unrepairable {
                     reason: repair.reason.clone(),
-                    advice: FORCED,
+                    advice: FORCE_NEW_CLUSTER_ADVICE,
                 });
             }
             if matches!(repair.step, Step::Quarantine | Step::CreateLog) {
@@ -103,26 +104,26 @@ impl Storage<'_> {
         let path = self.log_directory.display();
         if self.log_exists && !has_segments(self.disk, self.log_directory)? {
             let reason = format!("the log files in {path} are gone");
-            let was_used = self.disk.open(&self.log_directory.join("lock")).is_ok();
+            let has_lock = self.disk.open(&self.log_directory.join("lock")).is_ok();
             if self.is_forced {
                 self.record_lost_entries(reason)?;
-            } else if (self.is_log_elsewhere || record.is_log_elsewhere) && !was_used {
-                return Err(RepairError::Unrepairable { reason, advice: WRONG_WAL_DIRECTORY });
+            } else if (self.is_log_elsewhere || record.is_log_elsewhere) && !has_lock {
+                return Err(RepairError::Unrepairable { reason, advice: WAL_DIRECTORY_ADVICE });
             } else {
                 health.report(Part::Log, &reason);
-                return self.begin(None);
+                return self.begin_repair(None);
             }
         }
         let log = match (self.open_log)() {
             Ok(log) => log,
             Err(error) if error.is_corruption() => {
                 health.report(Part::Log, &error.full_message());
-                return self.begin(None);
+                return self.begin_repair(None);
             }
             Err(error) => return Err(error.into()),
         };
         if record.corruption.is_some_and(|corruption| corruption.is_due) {
-            return self.begin(Some(log));
+            return self.begin_repair(Some(log));
         }
         if log.has_lost_tail() && health.recovery() != Some(Recovery::Unconfirmed) {
             let reason = format!(
@@ -154,17 +155,17 @@ impl Storage<'_> {
         let unrepairable =
             |advice| Err(RepairError::Unrepairable { reason: reason.to_owned(), advice });
         if self.is_forced && has_source {
-            return unrepairable(FORCED);
+            return unrepairable(FORCE_NEW_CLUSTER_ADVICE);
         }
         if has_source && !health.is_rate_limited() {
             return Ok(());
         }
         health.update(Record::postpone)?;
-        unrepairable(if has_source { DISK_KEEPS_FAILING } else { ONLY_COPY })
+        unrepairable(if has_source { FAILING_DISK_ADVICE } else { UNREPAIRABLE_ADVICE })
     }
 
     /// Starts repairing the recorded corruption. `log` is `None` if it could not be opened.
-    fn begin(&self, log: Option<RaftLog>) -> Result<RaftLog, RepairError> {
+    fn begin_repair(&self, log: Option<RaftLog>) -> Result<RaftLog, RepairError> {
         let health = self.engines.health();
         let record = health.record();
         let Corruption { part, reason, is_due, log: saved_summary } =
@@ -174,7 +175,7 @@ impl Storage<'_> {
             return self.rebuild_locally(intact, part, &reason);
         }
         self.check_repairable(&reason, true)?;
-        // Keep a readable store until a healthy leader is known.
+        // Unless a store repair is scheduled, repair only the log: the store is kept until a healthy leader is known.
         let part = if is_due { part } else { Part::Log };
         let state = intact.map(|log| {
             log.close();
@@ -279,7 +280,7 @@ impl Storage<'_> {
                 fs::rename(&from, &to)?;
             } else if fs::read_dir(&from)?.next().is_some() {
                 return Err(io::Error::other(format!(
-                    "{} is in the way: move it elsewhere",
+                    "{} already exists: move it elsewhere",
                     to.display()
                 )));
             }

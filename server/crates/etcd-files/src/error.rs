@@ -8,19 +8,19 @@ use metastore_store::engine::EngineError;
 
 use crate::format::FileError;
 
-/// Why a database was not imported. Nothing has been changed.
+/// Why an import failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {
-    /// The file is corrupt or of another kind.
+    /// The file is corrupt, unreadable or not in etcd's format. Use another copy.
     #[error(transparent)]
     File(#[from] FileError),
-    /// The engine failed, or the contents are inconsistent.
+    /// The engine failed, or the contents are inconsistent. The message says which.
     #[error(transparent)]
     Engine(#[from] EngineError),
-    /// The log could not be created.
+    /// The log could not be created. Fix the cause and retry.
     #[error("cannot create the log: {0}")]
     Log(#[from] LogError),
-    /// A file operation failed.
+    /// A file operation failed. Fix the cause and retry.
     #[error("cannot {verb} {}: {source}", path.display())]
     Io {
         /// The action that failed.

@@ -1,7 +1,7 @@
 //! Imports an etcd data directory in place.
 //!
 //! The directory comes from `etcdutl snapshot restore` or a stopped etcd member. Its database, unapplied log entries
-//! and identity are imported, so the member keeps its id, cluster and log position.
+//! and identity are imported, so the member keeps its ID, cluster ID and log position.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,8 +10,8 @@ use std::time::Instant;
 use metastore_consensus::state_machine::LogPosition;
 use metastore_data_directory::engines::EngineKind;
 use metastore_data_directory::identity::{Identity, SeedMember};
-use metastore_data_directory::members::Directory;
-use metastore_proto::human_bytes;
+use metastore_data_directory::members::MemberList;
+use metastore_proto::{MemberId, human_bytes};
 
 use super::error::{ImportError, io_error};
 use super::etcd_entries::{CONF_CHANGE, is_cluster_request, translate};
@@ -68,7 +68,7 @@ impl EtcdDirectory {
         if log.has_torn_tail {
             tracing::warn!(
                 path = %self.log_directory.display(),
-                "the last record of etcd's log is incomplete: it was never acknowledged and is left out"
+                "the last record of etcd's log is incomplete: it was never acknowledged and is skipped"
             );
         }
         if log.snapshot_index > index + log.entries.len() as u64 {
@@ -78,12 +78,12 @@ impl EtcdDirectory {
                 log.snapshot_index
             )));
         }
-        let directory = members_at(index, &log, &self.snapshot_directory(), &database)?;
+        let member_list = members_at(index, &log, &self.snapshot_directory(), &database)?;
         let term = match log.term_at {
             Some(term) => term,
-            None => number(&database, "term")?,
+            None => meta_u64(&database, "term")?,
         };
-        let member = new_member(&log, (index, term), directory, lease_ttl_min)?;
+        let member = new_member(&log, (index, term), member_list, lease_ttl_min)?;
         Ok((database, member))
     }
 
@@ -101,8 +101,8 @@ impl EtcdDirectory {
 
     /// Fails if there is etcd data next to MetaStore's, since only the administrator knows which is wanted.
     fn check_no_second_store(&self, wal_directory: Option<&Path>) -> Result<(), ImportError> {
-        let own_log = self.member_directory.join(LOG_DIR);
-        let logs = [&*own_log].into_iter().chain(wal_directory);
+        let default_wal = self.member_directory.join(LOG_DIR);
+        let logs = [&*default_wal].into_iter().chain(wal_directory);
         let mut files: Vec<_> = logs.flat_map(etcd_log_files).collect();
         let database = self.database();
         if database.is_file() {
@@ -128,8 +128,7 @@ impl EtcdDirectory {
         )))
     }
 
-    /// Opens the database. One received from the leader stays in its own file until etcd swaps it in, which a crash
-    /// may have prevented.
+    /// Opens the database, or a newer snapshot from the leader (`*.snap.db`) if etcd crashed before installing it.
     fn open_database(&self) -> Result<BoltFile, ImportError> {
         let database = BoltFile::open(&self.database())?;
         let index = consistent_index(&database)?;
@@ -156,7 +155,7 @@ impl EtcdDirectory {
 }
 
 /// A number in the `meta` bucket, or 0 if it is missing.
-fn number(database: &BoltFile, name: &str) -> Result<u64, ImportError> {
+fn meta_u64(database: &BoltFile, name: &str) -> Result<u64, ImportError> {
     let stored = database.row("meta", name.as_bytes())?;
     let stored = stored.and_then(|stored| stored.try_into().ok());
     Ok(stored.map_or(0, u64::from_be_bytes))
@@ -164,7 +163,7 @@ fn number(database: &BoltFile, name: &str) -> Result<u64, ImportError> {
 
 /// The last log index applied to the database. 0 for a new database.
 fn consistent_index(database: &BoltFile) -> Result<u64, ImportError> {
-    let index = number(database, "consistent_index")?;
+    let index = meta_u64(database, "consistent_index")?;
     if index > 0 || database.buckets().is_empty() {
         return Ok(index);
     }
@@ -172,27 +171,27 @@ fn consistent_index(database: &BoltFile) -> Result<u64, ImportError> {
         Ok(0)
     } else {
         Err(ImportError::Rejected(format!(
-            "{} has no position in the log: it is not an etcd database",
+            "{} has no consistent index: it is not an etcd database",
             database.path().display()
         )))
     }
 }
 
-/// `(index, term)` is the last entry applied to the database, and `directory` the membership at that entry.
+/// `(index, term)` is the last entry applied to the database, and `member_list` the membership at that entry.
 fn new_member(
     log: &EtcdLog,
     (index, term): (u64, u64),
-    mut directory: Directory,
+    mut member_list: MemberList,
     lease_ttl_min: i64,
 ) -> Result<NewMember, ImportError> {
-    // Committed membership changes right after the applied index are imported as applied. That gives a position even to a
-    // member killed soon after its first start, since these are its first entries.
+    // Treat committed membership changes that directly follow the applied index as applied. Every log starts with such
+    // entries, so even a member that was killed right after bootstrap gets an applied position.
     let committed = log.state.commit.unwrap_or_default();
     let is_change =
         |entry: &&EtcdEntry| entry.kind == Some(CONF_CHANGE) && entry.index <= Some(committed);
     let changes = log.entries.iter().take_while(is_change).count();
     let (changes, entries) = log.entries.split_at(changes);
-    let changes = translate(changes, &mut directory, lease_ttl_min)?;
+    let changes = translate(changes, &mut member_list, lease_ttl_min)?;
     let position = match changes.last() {
         Some(last) => LogPosition { term: last.term, index: last.index },
         None if index > 0 && term > 0 => LogPosition { term, index: index - 1 },
@@ -207,9 +206,9 @@ fn new_member(
             }));
         }
     };
-    let mut newest = directory.clone();
-    let entries = translate(entries, &mut newest, lease_ttl_min)?;
-    if !newest.members.contains_key(&log.member_id) {
+    let mut latest_members = member_list.clone();
+    let entries = translate(entries, &mut latest_members, lease_ttl_min)?;
+    if !latest_members.members.contains_key(&MemberId(log.member_id)) {
         return Err(ImportError::Rejected(format!(
             "the log belongs to member {:x}, which was removed from the etcd cluster",
             log.member_id
@@ -226,12 +225,12 @@ fn new_member(
     Ok(NewMember {
         identity: Identity {
             cluster_id: log.cluster_id,
-            member_id: log.member_id,
+            member_id: MemberId(log.member_id),
             forms_cluster: false,
             log_exists: true,
-            seeds: seeds(&newest),
+            seeds: seeds(&latest_members),
         },
-        directory,
+        member_list,
         position,
         vote,
         entries,
@@ -242,12 +241,12 @@ fn new_member(
     })
 }
 
-/// The members, as stored in an identity.
-pub fn seeds(directory: &Directory) -> Vec<SeedMember> {
-    let members = directory.members.values();
+/// Converts the member list to [`Identity::seeds`].
+pub fn seeds(member_list: &MemberList) -> Vec<SeedMember> {
+    let members = member_list.members.values();
     members
         .map(|member| SeedMember {
-            id: member.id,
+            id: member.id(),
             name: member.name.clone(),
             peer_urls: member.peer_urls.clone(),
             is_learner: member.is_learner,
@@ -260,15 +259,15 @@ pub fn seeds(directory: &Directory) -> Vec<SeedMember> {
 pub struct ImportAtStart<'a> {
     /// `--data-dir`.
     pub data_directory: &'a Path,
-    /// `--wal-dir`; `None`: the log is in the data directory.
+    /// `--wal-dir`, if set.
     pub wal_directory: Option<&'a Path>,
-    /// The engine that gets the data.
+    /// The engine to import into.
     pub engine: EngineKind,
     /// The minimum lease TTL, in seconds.
     pub lease_ttl_min: i64,
 }
 
-/// Imports the data directory if it is etcd's. `is_new`: it has no MetaStore identity yet.
+/// Imports the data directory if etcd wrote it. `is_new` means that the directory has no MetaStore identity yet.
 ///
 /// # Errors
 /// [`ImportError::Rejected`] says what the administrator must do. After other errors, the next start retries.
@@ -307,10 +306,10 @@ pub fn import_at_start(options: &ImportAtStart<'_>, is_new: bool) -> Result<(), 
         "found an etcd data directory; importing it"
     );
     let (database, member) = source.read(lease_ttl_min)?;
-    let Imported { numbers } = import(&database, &member, &target, &mut |_| {})?;
+    let Imported { revisions } = import(&database, &member, &target, &mut |_| {})?;
     tracing::info!(
-        revision = numbers.revision,
-        "compact-revision" = numbers.compact_revision,
+        revision = revisions.revision,
+        "compact-revision" = revisions.compact_revision,
         "unapplied-entries" = member.entries.len(),
         took = ?started.elapsed(),
         "imported the etcd data directory"

@@ -1,24 +1,24 @@
-//! Translates etcd's log entries into ours.
+//! Translates etcd's log entries into MetaStore's.
 //!
-//! Entries that etcd had logged but not yet applied may have been acknowledged. They are copied to our log with their
-//! index and term, and Raft decides whether they are committed.
+//! Entries that etcd had logged but not yet applied may have been acknowledged. They are copied to our log in order, with
+//! their terms, and Raft decides whether they are committed.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
-use metastore_data_directory::members::Directory;
+use metastore_data_directory::members::MemberList;
 use metastore_proto::internal::{
     ClusterVersionSet, Command, DowngradeInfoSet, LeaseRevokeCommand, MemberPublish, MemberRecord,
     MemberUpdate, MembershipCommand, UserAddCommand, UserChangePasswordCommand, command::Request,
     membership_command::Change,
 };
-use metastore_proto::peer;
+use metastore_proto::{MemberId, peer};
 use metastore_raft_log::LogEntry;
 use prost::Message;
 use sha2::{Digest, Sha256};
 
 use super::error::ImportError;
-use super::etcd_messages::{EtcdConfChangeContext, EtcdRequest, EtcdVersion2Request, StoredMember};
+use super::etcd_messages::{EtcdConfChangeContext, EtcdRequest, EtcdV2Request, StoredMember};
 use crate::format::etcd_log::{EtcdConfChange, EtcdEntry};
 use metastore_auth::password;
 
@@ -31,13 +31,13 @@ const REMOVE: i32 = 1;
 const UPDATE: i32 = 2;
 const ADD_LEARNER: i32 = 3;
 
-/// Converts the member directory to a Raft membership.
-pub fn membership_of(directory: &Directory) -> peer::Membership {
+/// Converts the member list to a Raft membership.
+pub fn membership_of(member_list: &MemberList) -> peer::Membership {
     peer::Membership {
         configurations: vec![peer::VoterSet {
-            voters: directory.voters().map(|member| member.id).collect(),
+            voters: member_list.voters().map(|member| member.id).collect(),
         }],
-        members: directory.members.keys().copied().collect(),
+        members: member_list.members.keys().map(|id| id.0).collect(),
     }
 }
 
@@ -46,7 +46,7 @@ pub fn is_cluster_request(entry: &EtcdEntry) -> bool {
     match &entry.data {
         _ if entry.kind.unwrap_or_default() != NORMAL => true,
         Some(data) if !data.is_empty() => EtcdRequest::read(data.clone()).is_ok_and(|request| {
-            request.version_2.is_some()
+            request.v2.is_some()
                 || request.cluster_version_set.is_some()
                 || request.member_attributes_set.is_some()
         }),
@@ -54,14 +54,13 @@ pub fn is_cluster_request(entry: &EtcdEntry) -> bool {
     }
 }
 
-/// Translates entries that follow the membership in `directory`, updating it along the way. `lease_ttl_min` is the
-/// minimum lease TTL in seconds.
+/// Translates `entries`, and applies their membership changes to `member_list`. `lease_ttl_min` is in seconds.
 ///
 /// # Errors
 /// [`ImportError::Rejected`] for an entry that is corrupt or has no MetaStore equivalent.
 pub fn translate(
     entries: &[EtcdEntry],
-    directory: &mut Directory,
+    member_list: &mut MemberList,
     lease_ttl_min: i64,
 ) -> Result<Vec<LogEntry>, ImportError> {
     let mut translated = Vec::with_capacity(entries.len());
@@ -71,9 +70,9 @@ pub fn translate(
         let payload = match entry.kind.unwrap_or_default() {
             // A new leader's no-op entry.
             NORMAL if data.is_empty() => peer::EntryPayload::default(),
-            NORMAL => command(request(data, index, lease_ttl_min)?, directory),
-            CONF_CHANGE => conf_change(data, index, directory)?,
-            _ => return Err(unknown(index, "a joint consensus change")),
+            NORMAL => command_payload(translate_request(data, index, lease_ttl_min)?, member_list),
+            CONF_CHANGE => conf_change(data, index, member_list)?,
+            _ => return Err(unsupported_entry(index, "a joint consensus change")),
         };
         translated.push(LogEntry {
             // etcd counts entries from 1, openraft from 0.
@@ -85,43 +84,43 @@ pub fn translate(
     Ok(translated)
 }
 
-/// Wraps a command in an entry, and applies any member update to `directory`.
-fn command(command: Command, directory: &mut Directory) -> peer::EntryPayload {
+/// Wraps a command in an entry, and applies any member update to `member_list`.
+fn command_payload(command: Command, member_list: &mut MemberList) -> peer::EntryPayload {
     match &command.request {
         Some(Request::MemberPublish(publish)) => {
-            if let Some(member) = directory.members.get_mut(&publish.id) {
+            if let Some(member) = member_list.members.get_mut(&MemberId(publish.id)) {
                 member.name.clone_from(&publish.name);
                 member.client_urls.clone_from(&publish.client_urls);
             }
         }
         Some(Request::MemberUpdate(update)) => {
-            if let Some(member) = directory.members.get_mut(&update.id) {
+            if let Some(member) = member_list.members.get_mut(&MemberId(update.id)) {
                 member.peer_urls.clone_from(&update.peer_urls);
             }
         }
         Some(Request::ClusterVersionSet(set)) => {
-            directory.cluster_version = Some(set.version.clone());
+            member_list.cluster_version = Some(set.version.clone());
         }
         _ => {}
     }
     peer::EntryPayload { command: Some(command.encode_to_vec().into()), membership: None }
 }
 
-fn unknown(index: u64, what: &str) -> ImportError {
+fn unsupported_entry(index: u64, what: &str) -> ImportError {
     ImportError::Rejected(format!(
         "entry {index} of etcd's log cannot be imported: it is {what}; start etcd once more on this directory and \
          stop it with SIGTERM, or restore a snapshot"
     ))
 }
 
-fn request(data: Bytes, index: u64, lease_ttl_min: i64) -> Result<Command, ImportError> {
-    let request =
-        EtcdRequest::read(data).map_err(|error| unknown(index, &format!("damaged ({error})")))?;
+fn translate_request(data: Bytes, index: u64, lease_ttl_min: i64) -> Result<Command, ImportError> {
+    let request = EtcdRequest::read(data)
+        .map_err(|error| unsupported_entry(index, &format!("damaged ({error})")))?;
     let has_no_effect = request.has_no_effect();
     let auth_change = auth_request(&request, index)?;
     let header = request.header.unwrap_or_default();
-    let translated = if let Some(request) = request.version_2 {
-        version_2_request(&request, index)?
+    let translated = if let Some(request) = request.v2 {
+        v2_request(&request, index)?
     } else if let Some(put) = request.put {
         Some(Request::Put(put))
     } else if let Some(delete) = request.delete_range {
@@ -131,7 +130,7 @@ fn request(data: Bytes, index: u64, lease_ttl_min: i64) -> Result<Command, Impor
     } else if let Some(compaction) = request.compaction {
         Some(Request::Compaction(compaction))
     } else if let Some(mut grant) = request.lease_grant {
-        // etcd raises a short TTL when it applies the entry.
+        // etcd enforces the minimum TTL when it applies the entry.
         grant.ttl = grant.ttl.max(lease_ttl_min);
         Some(Request::LeaseGrant(grant))
     } else if let Some(revoke) = request.lease_revoke {
@@ -160,7 +159,7 @@ fn request(data: Bytes, index: u64, lease_ttl_min: i64) -> Result<Command, Impor
     } else if let Some(change) = auth_change {
         Some(change)
     } else {
-        return Err(unknown(index, "a request of an unknown kind"));
+        return Err(unsupported_entry(index, "a request of an unknown kind"));
     };
     Ok(Command {
         keyspace: 0,
@@ -173,11 +172,9 @@ fn request(data: Bytes, index: u64, lease_ttl_min: i64) -> Result<Command, Impor
 }
 
 /// Translates a v2 request. Returns `None` for v2 keys, which MetaStore does not support.
-fn version_2_request(
-    request: &EtcdVersion2Request,
-    index: u64,
-) -> Result<Option<Request>, ImportError> {
-    let damaged = |error: &dyn std::fmt::Display| unknown(index, &format!("damaged ({error})"));
+fn v2_request(request: &EtcdV2Request, index: u64) -> Result<Option<Request>, ImportError> {
+    let damaged =
+        |error: &dyn std::fmt::Display| unsupported_entry(index, &format!("damaged ({error})"));
     let path = request.path.strip_prefix("/0/").unwrap_or_default();
     if request.method != "PUT" {
         return Ok(None);
@@ -200,9 +197,9 @@ fn version_2_request(
     })))
 }
 
-/// Translates an auth change.
 fn auth_request(request: &EtcdRequest, index: u64) -> Result<Option<Request>, ImportError> {
-    let damaged = |error: &dyn std::fmt::Display| unknown(index, &format!("damaged ({error})"));
+    let damaged =
+        |error: &dyn std::fmt::Display| unsupported_entry(index, &format!("damaged ({error})"));
     let request_id = request.header.as_ref().map_or(0, |header| header.id);
     // etcd logs the password hash in base64, but etcd 3.4 logs the password itself.
     let password_hash = |user: &str, hash: &str, password: &str| {
@@ -249,9 +246,10 @@ fn auth_request(request: &EtcdRequest, index: u64) -> Result<Option<Request>, Im
 fn conf_change(
     data: Bytes,
     index: u64,
-    directory: &mut Directory,
+    member_list: &mut MemberList,
 ) -> Result<peer::EntryPayload, ImportError> {
-    let damaged = |error: &dyn std::fmt::Display| unknown(index, &format!("damaged ({error})"));
+    let damaged =
+        |error: &dyn std::fmt::Display| unsupported_entry(index, &format!("damaged ({error})"));
     let change = EtcdConfChange::decode(data).map_err(|error| damaged(&error))?;
     let id = change.node_id.unwrap_or_default();
     let context = change.context.unwrap_or_default();
@@ -267,35 +265,35 @@ fn conf_change(
             let update = MemberUpdate { id, peer_urls: member.peer_urls };
             let update =
                 Command { request: Some(Request::MemberUpdate(update)), ..Command::default() };
-            return Ok(command(update, directory));
+            return Ok(command_payload(update, member_list));
         }
         ADD_VOTER if context.is_promote => Change::Promote(id),
         ADD_VOTER | ADD_LEARNER => {
             Change::Add(MemberRecord { is_learner: kind == ADD_LEARNER, ..member })
         }
         REMOVE => Change::Remove(id),
-        _ => return Err(unknown(index, "a membership change of an unknown kind")),
+        _ => return Err(unsupported_entry(index, "a membership change of an unknown kind")),
     };
     // etcd validates a change again when applying it, and a rejected one is a no-op.
-    if directory.check_change(&change, usize::MAX).is_err() {
+    if member_list.check_change(&change, usize::MAX).is_err() {
         return Ok(peer::EntryPayload::default());
     }
     match &change {
-        Change::Add(member) => _ = directory.members.insert(id, member.clone()),
+        Change::Add(member) => _ = member_list.members.insert(MemberId(id), member.clone()),
         Change::Promote(_) => {
-            if let Some(member) = directory.members.get_mut(&id) {
+            if let Some(member) = member_list.members.get_mut(&MemberId(id)) {
                 member.is_learner = false;
             }
         }
         Change::Remove(_) | Change::ForceSingle(_) => {
-            directory.members.remove(&id);
-            directory.removed.insert(id);
+            member_list.members.remove(&MemberId(id));
+            member_list.removed.insert(MemberId(id));
         }
     }
     let membership_command =
         MembershipCommand { origin_member: 0, request_id: 0, change: Some(change) };
     Ok(peer::EntryPayload {
         command: Some(membership_command.encode_to_vec().into()),
-        membership: Some(membership_of(directory)),
+        membership: Some(membership_of(member_list)),
     })
 }

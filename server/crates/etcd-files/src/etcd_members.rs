@@ -1,8 +1,8 @@
 //! Reads the membership of an etcd cluster.
 //!
-//! etcd stores its members in three places, and the database cannot be trusted: etcd 3.5.1 to 3.5.19 never update a
-//! member's row there (etcd #19557). It lacks promotions, names, client URLs and new peer URLs, and after a restore by
-//! etcd 3.4 it lists members of another cluster. So the members are recovered the way etcd 3.4 and 3.5 do at startup:
+//! The membership in etcd's bbolt database cannot be trusted: etcd 3.5.1 to 3.5.19 never update a
+//! member's row there (etcd #19557). The rows miss promotions, names and URL changes, and after a restore by etcd 3.4
+//! they list another cluster's members. So this module recovers the membership as etcd 3.4 and 3.5 do at startup:
 //!
 //! ```text
 //! newest .snap file (members in the v2 store)  +  the log entries after it
@@ -11,7 +11,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use metastore_data_directory::members::Directory;
+use metastore_data_directory::members::MemberList;
+use metastore_proto::MemberId;
 use metastore_proto::internal::MemberRecord;
 use serde::Deserialize;
 
@@ -30,28 +31,28 @@ pub fn members_at(
     log: &EtcdLog,
     snapshot_directory: &Path,
     database: &BoltFile,
-) -> Result<Directory, ImportError> {
+) -> Result<MemberList, ImportError> {
     let snapshot = EtcdSnapshot::newest(snapshot_directory, index)?.unwrap_or_default();
-    let mut replayed = match snapshot.index {
-        0 => Directory::default(),
+    let mut from_log = match snapshot.index {
+        0 => MemberList::default(),
         _ => read_v2_store(&snapshot)?,
     };
-    let next = snapshot.index + 1;
-    let covered = log.earlier.partition_point(|entry| entry.index < Some(next));
-    translate(&log.earlier[covered..], &mut replayed, 0)?;
+    let replay_from = snapshot.index + 1;
+    let skipped = log.applied_entries.partition_point(|entry| entry.index < Some(replay_from));
+    translate(&log.applied_entries[skipped..], &mut from_log, 0)?;
     let log_range = log.first_index..=log.last_index;
-    if next > index || (log_range.contains(&next) && log_range.contains(&index)) {
-        return Ok(replayed);
+    if replay_from > index || (log_range.contains(&replay_from) && log_range.contains(&index)) {
+        return Ok(from_log);
     }
     // The database came from another member and is ahead of the log. Take the membership from it, and the newer names
     // and URLs from the log.
-    let mut directory = read_members(database)?;
-    for member in directory.members.values_mut() {
-        if let Some(replayed) = replayed.members.remove(&member.id) {
-            *member = MemberRecord { is_learner: member.is_learner, ..replayed };
+    let mut member_list = read_members(database)?;
+    for member in member_list.members.values_mut() {
+        if let Some(from_log) = from_log.members.remove(&member.id()) {
+            *member = MemberRecord { is_learner: member.is_learner, ..from_log };
         }
     }
-    Ok(directory)
+    Ok(member_list)
 }
 
 /// The members according to the database alone, as in a saved snapshot. Since etcd 3.5, `confState` lists the voters
@@ -59,24 +60,24 @@ pub fn members_at(
 ///
 /// # Errors
 /// [`ImportError::Rejected`] for corrupt member rows, or [`ImportError::File`] for unreadable pages.
-pub fn read_members(database: &BoltFile) -> Result<Directory, ImportError> {
-    let mut directory = Directory::default();
+pub fn read_members(database: &BoltFile) -> Result<MemberList, ImportError> {
+    let mut member_list = MemberList::default();
     let damaged =
         |what: String| ImportError::Rejected(format!("{}: {what}", database.path().display()));
     for (_, value) in database.rows("members")? {
         let member: StoredMember = serde_json::from_slice(&value)
             .map_err(|error| damaged(format!("a member record is damaged ({error})")))?;
         let record = MemberRecord::from(member);
-        directory.members.insert(record.id, record);
+        member_list.members.insert(record.id(), record);
     }
     for (key, _) in database.rows("members_removed")? {
         let id = std::str::from_utf8(&key)
             .ok()
             .and_then(|text| u64::from_str_radix(text, 16).ok())
             .ok_or_else(|| damaged("a removed member has no id".to_owned()))?;
-        directory.removed.insert(id);
+        member_list.removed.insert(MemberId(id));
     }
-    directory.cluster_version = database
+    member_list.cluster_version = database
         .row("cluster", b"clusterVersion")?
         .map(|version| String::from_utf8_lossy(&version).into_owned());
     if let Some(stored) = database.row("meta", b"confState")? {
@@ -84,16 +85,16 @@ pub fn read_members(database: &BoltFile) -> Result<Directory, ImportError> {
             .map_err(|error| damaged(format!("confState is damaged ({error})")))?;
         let voters = BTreeSet::from_iter(stored.voters);
         let all: BTreeSet<u64> = voters.iter().copied().chain(stored.learners).collect();
-        let members = &mut directory.members;
-        // After a restore by etcd 3.5, it still lists the members of the old cluster.
-        if !voters.is_empty() && all.iter().all(|id| members.contains_key(id)) {
-            members.retain(|id, _| all.contains(id));
+        let members = &mut member_list.members;
+        // After a restore by etcd 3.5, `confState` still lists the members of the old cluster.
+        if !voters.is_empty() && all.iter().all(|id| members.contains_key(&MemberId(*id))) {
+            members.retain(|id, _| all.contains(&id.0));
             for (id, member) in members {
-                member.is_learner = !voters.contains(id);
+                member.is_learner = !voters.contains(&id.0);
             }
         }
     }
-    Ok(directory)
+    Ok(member_list)
 }
 
 /// A node of etcd's v2 store.
@@ -123,7 +124,7 @@ struct V2Store {
 }
 
 /// The members in a v2 store snapshot.
-fn read_v2_store(snapshot: &EtcdSnapshot) -> Result<Directory, ImportError> {
+fn read_v2_store(snapshot: &EtcdSnapshot) -> Result<MemberList, ImportError> {
     let damaged = |what: &dyn std::fmt::Display| {
         let index = snapshot.index;
         ImportError::Rejected(format!("etcd's snapshot of entry {index} is damaged ({what})"))
@@ -132,7 +133,7 @@ fn read_v2_store(snapshot: &EtcdSnapshot) -> Result<Directory, ImportError> {
         serde_json::from_slice(&snapshot.v2_store).map_err(|error| damaged(&error))?;
     let root = &store.root;
     let read_id = |text: &str| u64::from_str_radix(text, 16).map_err(|error| damaged(&error));
-    let mut directory = Directory::default();
+    let mut member_list = MemberList::default();
     for (id, member) in root.list(&["0", "members"]) {
         let read = |name: &str| match member.get(name) {
             Some(attributes) => serde_json::from_str(&attributes.value),
@@ -146,18 +147,18 @@ fn read_v2_store(snapshot: &EtcdSnapshot) -> Result<Directory, ImportError> {
             client_urls: attributes.client_urls,
             ..raft_attributes
         };
-        directory.members.insert(member.id, member.into());
+        member_list.members.insert(MemberId(member.id), member.into());
     }
     for (id, _) in root.list(&["0", "removed_members"]) {
-        directory.removed.insert(read_id(id)?);
+        member_list.removed.insert(MemberId(read_id(id)?));
     }
     let cluster = root.get("0");
     let version = cluster.and_then(|cluster| cluster.get("version"));
-    directory.cluster_version = version.map(|version| version.value.clone());
+    member_list.cluster_version = version.map(|version| version.value.clone());
     if root.list(&["1"]).next().is_some() {
         tracing::warn!(
             "v2 keys are not imported: like etcd 3.6 and later, MetaStore supports only the v3 API"
         );
     }
-    Ok(directory)
+    Ok(member_list)
 }

@@ -1,7 +1,6 @@
 //! The subset of etcd's stored messages that MetaStore reads and writes.
 //!
-//! Members are JSON in etcd's database, everything else is protobuf. The field numbers and the names
-//! are etcd's.
+//! Members are JSON in etcd's database; everything else is protobuf. Field numbers and JSON names match etcd's.
 
 use bytes::Bytes;
 use metastore_proto::etcdserverpb as pb;
@@ -18,12 +17,12 @@ pub struct StoredLease {
     /// The granted time to live in seconds.
     #[prost(int64, tag = "2")]
     pub ttl: i64,
-    /// Seconds that were left at the last checkpoint; 0: no checkpoint.
+    /// The remaining TTL in seconds at the last checkpoint, or 0 if there was no checkpoint.
     #[prost(int64, tag = "3")]
     pub remaining_ttl: i64,
 }
 
-/// A member in the bucket `members` and in the context of a membership change.
+/// A member as stored in the `members` bucket and in `ConfChange.Context`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StoredMember {
@@ -98,7 +97,7 @@ pub fn member_key(id: u64) -> String {
 
 /// `etcdserverpb.Request`, a v2 request. etcd 3.4 and 3.5 use it to publish member attributes and the cluster version.
 #[derive(Clone, PartialEq, Message)]
-pub struct EtcdVersion2Request {
+pub struct EtcdV2Request {
     /// `PUT`, `POST`, `DELETE`, `QGET` or `SYNC`.
     #[prost(string, tag = "2")]
     pub method: String,
@@ -119,7 +118,7 @@ pub struct EtcdRequest {
     pub header: Option<EtcdRequestHeader>,
     /// A v2 request.
     #[prost(message, optional, tag = "2")]
-    pub version_2: Option<EtcdVersion2Request>,
+    pub v2: Option<EtcdV2Request>,
     /// Range; has no effect.
     #[prost(message, optional, tag = "3")]
     pub range: Option<pb::RangeRequest>,
@@ -221,15 +220,15 @@ pub struct EtcdDowngradeInfoSet {
 }
 
 impl EtcdRequest {
-    /// Decodes an entry's data. etcd 3.4 and 3.5 also log bare v2 requests, which are recognizable because their
-    /// method field does not parse as the message with the same tag.
+    /// Decodes an entry's data. etcd 3.4 and 3.5 also log bare v2 requests. Those fail to decode as
+    /// `InternalRaftRequest`, because their field 2 is a string rather than a message.
     ///
     /// # Errors
-    /// [`DecodeError`] if the data is neither kind of request.
+    /// [`DecodeError`] if the data is neither kind of request. Treat the entry as corrupt.
     pub fn read(data: Bytes) -> Result<Self, DecodeError> {
-        Self::decode(data.clone()).or_else(|error| match EtcdVersion2Request::decode(data) {
+        Self::decode(data.clone()).or_else(|error| match EtcdV2Request::decode(data) {
             Ok(request) if request.path.starts_with('/') || request.method == "SYNC" => {
-                Ok(Self { version_2: Some(request), ..Self::default() })
+                Ok(Self { v2: Some(request), ..Self::default() })
             }
             _ => Err(error),
         })
@@ -303,7 +302,7 @@ pub struct EtcdMemberAttributes {
     pub client_urls: Vec<String>,
 }
 
-/// The JSON context of a membership change.
+/// The JSON in `ConfChange.Context`.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct EtcdConfChangeContext {

@@ -1,13 +1,14 @@
 //! Restores a snapshot into a data directory for etcd.
 //!
-//! As with `etcdutl snapshot restore`, it has the database with the new members, a log with one ConfChange per member,
-//! and a snapshot file.
+//! As with `etcdutl snapshot restore`, the directory contains a database with the new membership, a WAL with one
+//! ConfChange per member, and a `.snap` file.
 
 use std::fs::{self, File};
 use std::io::{BufWriter, Write};
 use std::ops::ControlFlow;
 use std::path::Path;
 
+use metastore_proto::MemberId;
 use metastore_revision_model::Revision;
 use serde_json::{Value, json};
 
@@ -17,24 +18,24 @@ use super::import::last_revision;
 use crate::format::etcd_log::NewEtcdLog;
 use crate::format::{BoltBuilder, BoltFile, BuildError, Layout, PageSink};
 
-/// The capacity of etcd's v2 event history. Its reader expects a slot for each event.
+/// The capacity of etcd's v2 event history. etcd expects the serialized queue to have this many slots.
 const EVENT_HISTORY_CAPACITY: usize = 1000;
 
 /// The identity and members of the restored etcd.
 #[derive(Clone, Debug)]
 pub struct EtcdOutput {
     /// The member.
-    pub member_id: u64,
+    pub member_id: MemberId,
     /// The cluster.
     pub cluster_id: u64,
     /// All members, sorted by id.
     pub members: Vec<StoredMember>,
-    /// How much to bump the revision. The new revision is also marked as compacted. 0: no bump.
+    /// How much to bump the revision. Unless this is 0, the new revision is also marked as compacted.
     pub revision_bump: i64,
 }
 
 impl EtcdOutput {
-    /// Writes the database to `snapshot_directory` and the log to `log_directory`. Both must exist and be empty.
+    /// Writes the database to `snapshot_directory` and the WAL to `wal_directory`. Both must exist and be empty.
     ///
     /// # Errors
     /// [`ImportError::File`] or [`ImportError::Io`] if a file cannot be read or written, or [`ImportError::Rejected`]
@@ -43,38 +44,38 @@ impl EtcdOutput {
         &self,
         database: &BoltFile,
         snapshot_directory: &Path,
-        log_directory: &Path,
+        wal_directory: &Path,
     ) -> Result<(), ImportError> {
         let path = snapshot_directory.join("db");
         self.write_database(database, &path)?;
         let log = NewEtcdLog {
-            member_id: self.member_id,
+            member_id: self.member_id.0,
             cluster_id: self.cluster_id,
             members: self.members.iter().map(|member| (member.id, to_json(member))).collect(),
             v2_store: self.v2_store(),
         };
-        log.write(log_directory, snapshot_directory)?;
+        log.write(wal_directory, snapshot_directory)?;
         Ok(())
     }
 
     fn write_database(&self, database: &BoltFile, path: &Path) -> Result<(), ImportError> {
-        let failed = |source| ImportError::Io { verb: "write", path: path.to_owned(), source };
+        let io_error = |source| ImportError::Io { verb: "write", path: path.to_owned(), source };
         let bumped = match self.revision_bump {
             0 => None,
             bump => Some(Revision::new(last_revision(database)? + bump, 0)),
         };
-        let layout = self.fill(BoltBuilder::measure(), database, bumped)?;
+        let layout = self.fill_buckets(BoltBuilder::measure(), database, bumped)?;
         let file =
-            fs::OpenOptions::new().write(true).create_new(true).open(path).map_err(failed)?;
+            fs::OpenOptions::new().write(true).create_new(true).open(path).map_err(io_error)?;
         let mut out = BufWriter::new(file);
         let sink = |pages: &[u8]| out.write_all(pages);
         let builder = BoltBuilder::write(layout, sink).map_err(build_failed)?;
-        self.fill(builder, database, bumped)?;
-        out.flush().map_err(failed)?;
-        out.get_ref().sync_all().map_err(failed)
+        self.fill_buckets(builder, database, bumped)?;
+        out.flush().map_err(io_error)?;
+        out.get_ref().sync_all().map_err(io_error)
     }
 
-    fn fill<S: PageSink>(
+    fn fill_buckets<S: PageSink>(
         &self,
         mut builder: BoltBuilder<S>,
         database: &BoltFile,
@@ -87,7 +88,7 @@ impl EtcdOutput {
                 "members" => self.fill_members(&mut builder)?,
                 // As in etcdutl: the restored cluster has no removed members.
                 "members_removed" => {}
-                // Drop the old cluster's versions: an older etcd would reject them, and will decide its own.
+                // Drop the old cluster's version, which an older etcd would reject. etcd negotiates a new one.
                 "cluster" => {}
                 "meta" => self.fill_meta(&mut builder, database, bumped)?,
                 _ => {
@@ -194,7 +195,7 @@ impl EtcdOutput {
 }
 
 fn to_json(value: &impl serde::Serialize) -> Vec<u8> {
-    serde_json::to_vec(value).expect("strings and numbers are JSON")
+    serde_json::to_vec(value).expect("serialization cannot fail")
 }
 
 fn build_failed(error: BuildError) -> ImportError {
@@ -205,7 +206,7 @@ fn build_failed(error: BuildError) -> ImportError {
 ///
 /// # Errors
 /// [`ImportError::Io`] if it cannot be created or synced.
-pub fn make_directory(path: &Path) -> Result<(), ImportError> {
+pub fn create_directory(path: &Path) -> Result<(), ImportError> {
     use std::os::unix::fs::DirBuilderExt;
     fs::DirBuilder::new()
         .recursive(true)

@@ -10,7 +10,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use metastore_data_directory::applied_position;
 use metastore_data_directory::applied_position::APPLIED_KEY;
-use metastore_data_directory::members::Directory;
+use metastore_data_directory::members::MemberList;
 use metastore_store::engine::{EngineError, ReadView, SharedEngine, Table};
 use metastore_store::export::{StoreRevisions, scan_history, scan_leases};
 use prost::Message;
@@ -24,18 +24,18 @@ use crate::format::{BoltBuilder, BuildError, Layout, PageSink};
 pub(super) const AUTH_ENABLED_ROW: &[u8] = b"enabled";
 /// The row of the auth revision.
 pub(super) const AUTH_REVISION_ROW: &[u8] = b"revision";
-/// Rows of users, rows of roles.
+/// The key prefixes of user and role rows.
 pub(super) const AUTH_USER_PREFIX: &[u8] = b"user/";
 pub(super) const AUTH_ROLE_PREFIX: &[u8] = b"role/";
 /// The row of the member table that names the version to which the cluster is being downgraded.
 pub(super) const DOWNGRADE_ROW: &[u8] = b"downgrade";
-/// The auth revision before anything was changed.
-const AUTH_REVISION_FIRST: u64 = 1;
+/// The auth revision of a new store.
+const INITIAL_AUTH_REVISION: u64 = 1;
 
 /// Value that etcd stores for a removed member.
 const REMOVED: &[u8] = b"removed";
 
-/// Why an export ended early.
+/// Why an export failed. Discard the partial output.
 #[derive(Debug, thiserror::Error)]
 pub enum ExportError {
     /// The engine failed.
@@ -48,7 +48,7 @@ pub enum ExportError {
 
 impl ExportError {
     /// Whether the receiver disconnected.
-    pub fn is_abandoned(&self) -> bool {
+    pub fn is_disconnected(&self) -> bool {
         matches!(self, Self::Build(BuildError::Sink(error)) if error.kind() == io::ErrorKind::BrokenPipe)
     }
 }
@@ -61,18 +61,18 @@ pub trait FileReceiver {
     /// Any error aborts the export. Return [`io::ErrorKind::BrokenPipe`] if the consumer is gone.
     fn begin(&mut self, file_bytes: u64) -> io::Result<()>;
 
-    /// The next bytes of the file.
+    /// Receives the next bytes of the file.
     ///
     /// # Errors
     /// Any error aborts the export. Return [`io::ErrorKind::BrokenPipe`] if the consumer is gone.
     fn bytes(&mut self, bytes: &[u8]) -> io::Result<()>;
 }
 
-/// Exports the engine's current state. Reads it twice, to measure and to write, and holds only a few pages plus the
-/// members, users and roles in memory.
+/// Exports the engine's current state. The first pass computes the file's layout, and the second writes the file.
+/// Only a few pages, the members, the users and the roles are held in memory.
 ///
 /// # Errors
-/// [`ExportError::Engine`] if a read fails, or [`ExportError::Build`] if the receiver does.
+/// [`ExportError::Engine`] if a read fails, or [`ExportError::Build`] if the receiver returns an error.
 pub fn export(engine: &SharedEngine, receiver: &mut dyn FileReceiver) -> Result<(), ExportError> {
     let mut outcome = Ok(());
     engine.with_view(&mut |view| {
@@ -111,17 +111,17 @@ impl SmallBuckets {
         ] {
             buckets.rows.insert(name, BTreeMap::new());
         }
-        let members = collect(view, Table::Members)?;
+        let members = read_table(view, Table::Members)?;
         let downgrade = members.iter().find(|(key, _)| key == DOWNGRADE_ROW);
         if let Some((_, target)) = downgrade {
             buckets.add_downgrade(&String::from_utf8_lossy(target));
         }
-        let directory = Directory::decode(members)?;
-        buckets.add_members(&directory);
-        buckets.add_meta(view, &directory)?;
+        let member_list = MemberList::decode(members)?;
+        buckets.add_members(&member_list);
+        buckets.add_meta(view, &member_list)?;
         buckets.add_auth(view)?;
         // Alarm rows use the same keys as etcd.
-        for (key, _) in collect(view, Table::Alarms)? {
+        for (key, _) in read_table(view, Table::Alarms)? {
             buckets.put("alarm", &key, Vec::new());
         }
         Ok(buckets)
@@ -131,38 +131,42 @@ impl SmallBuckets {
         self.rows.entry(bucket).or_default().insert(key.to_vec(), value);
     }
 
-    fn add_members(&mut self, directory: &Directory) {
-        for member in directory.members.values() {
-            let stored = serde_json::to_vec(&StoredMember::from(member))
-                .expect("strings and numbers are JSON");
+    fn add_members(&mut self, member_list: &MemberList) {
+        for member in member_list.members.values() {
+            let stored =
+                serde_json::to_vec(&StoredMember::from(member)).expect("serialization cannot fail");
             self.put("members", member_key(member.id).as_bytes(), stored);
         }
-        for id in &directory.removed {
-            self.put("members_removed", member_key(*id).as_bytes(), REMOVED.to_vec());
+        for id in &member_list.removed {
+            self.put("members_removed", member_key(id.0).as_bytes(), REMOVED.to_vec());
         }
-        if let Some(version) = &directory.cluster_version {
+        if let Some(version) = &member_list.cluster_version {
             self.put("cluster", b"clusterVersion", version.clone().into_bytes());
         }
     }
 
     fn add_downgrade(&mut self, target: &str) {
         let stored = StoredDowngrade { target_version: target.to_owned(), enabled: true };
-        let stored = serde_json::to_vec(&stored).expect("strings are JSON");
+        let stored = serde_json::to_vec(&stored).expect("serialization cannot fail");
         self.put("cluster", b"downgrade", stored);
     }
 
-    fn add_meta(&mut self, view: &dyn ReadView, directory: &Directory) -> Result<(), ExportError> {
-        let numbers = StoreRevisions::of(view)?;
+    fn add_meta(
+        &mut self,
+        view: &dyn ReadView,
+        member_list: &MemberList,
+    ) -> Result<(), ExportError> {
+        let revisions = StoreRevisions::of(view)?;
         for (name, revision) in [
-            ("scheduledCompactRev", numbers.compact_revision),
-            ("finishedCompactRev", numbers.finished_compact_revision),
+            ("scheduledCompactRev", revisions.compact_revision),
+            ("finishedCompactRev", revisions.finished_compact_revision),
         ] {
             if revision >= 0 {
                 let key = metastore_revision_model::Revision::new(revision, 0).to_key(false);
                 self.put("meta", name.as_bytes(), key.to_vec());
             }
         }
-        let applied = collect_row(view, Table::Meta, APPLIED_KEY)?;
+        let applied = read_row(view, Table::Meta, APPLIED_KEY)?;
         let applied = applied_position::decode(applied.unwrap_or_default()).map_err(|error| {
             EngineError::Storage(format!("the stored applied position is damaged ({error})"))
         })?;
@@ -173,7 +177,7 @@ impl SmallBuckets {
             self.put("meta", b"term", position.term.to_be_bytes().to_vec());
         }
         let ids = |is_learner: bool| {
-            let members = directory.members.values();
+            let members = member_list.members.values();
             members
                 .filter(move |member| member.is_learner == is_learner)
                 .map(|member| member.id)
@@ -181,17 +185,17 @@ impl SmallBuckets {
         };
         let members =
             StoredConfState { voters: ids(false), learners: ids(true), auto_leave: false };
-        let members = serde_json::to_vec(&members).expect("numbers are JSON");
+        let members = serde_json::to_vec(&members).expect("serialization cannot fail");
         self.put("meta", b"confState", members);
-        let version = directory.snapshot_storage_version().into_bytes();
+        let version = member_list.snapshot_storage_version().into_bytes();
         self.put("meta", b"storageVersion", version);
         Ok(())
     }
 
     fn add_auth(&mut self, view: &dyn ReadView) -> Result<(), ExportError> {
-        let revision = AUTH_REVISION_FIRST.to_be_bytes().to_vec();
+        let revision = INITIAL_AUTH_REVISION.to_be_bytes().to_vec();
         self.put("auth", b"authRevision", revision);
-        for (key, value) in collect(view, Table::Auth)? {
+        for (key, value) in read_table(view, Table::Auth)? {
             if key == AUTH_ENABLED_ROW {
                 self.put("auth", b"authEnabled", value.to_vec());
             } else if key == AUTH_REVISION_ROW {
@@ -257,7 +261,7 @@ fn write_history<S: PageSink>(
     Ok(outcome?)
 }
 
-fn collect(view: &dyn ReadView, table: Table) -> Result<Vec<(Bytes, Bytes)>, EngineError> {
+fn read_table(view: &dyn ReadView, table: Table) -> Result<Vec<(Bytes, Bytes)>, EngineError> {
     let mut rows = Vec::new();
     view.scan_rows(table, b"", &mut |key, value| {
         rows.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
@@ -266,7 +270,7 @@ fn collect(view: &dyn ReadView, table: Table) -> Result<Vec<(Bytes, Bytes)>, Eng
     Ok(rows)
 }
 
-fn collect_row(
+fn read_row(
     view: &dyn ReadView,
     table: Table,
     row_key: &[u8],

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! After a crash before the identity is written, the import restarts from scratch. `importing` remains until etcd's
-//! files are moved aside, to show that they have been imported.
+//! files are moved aside, so that a restart does not mistake those files for a second store.
 
 use std::fs::{self, File};
 use std::io;
@@ -21,7 +21,7 @@ use metastore_consensus::state_machine::{AppliedState, LogPosition};
 use metastore_data_directory::applied_position::APPLIED_KEY;
 use metastore_data_directory::engines::{EngineDirectory, EngineKind};
 use metastore_data_directory::identity::Identity;
-use metastore_data_directory::members::Directory;
+use metastore_data_directory::members::MemberList;
 use metastore_data_directory::{applied_position, identity as identity_file, marker, members};
 use metastore_proto::{authpb, peer};
 use metastore_raft_log::{LogEntry, LogIdentity, LogOptions, RaftLog, RealDisk};
@@ -40,35 +40,33 @@ use super::export::{
 use super::placeholders::{self, is_etcd_log, move_etcd_files_aside, move_etcd_log_aside};
 use crate::format::BoltFile;
 
-/// The staging directory.
 const STAGING: &str = "importing";
 /// The directories that an import creates besides the log.
-const PARTS: [&str; 2] = ["store", "snapshot"];
+const SUBDIRECTORIES: [&str; 2] = ["store", "snapshot"];
 const LOG: &str = "log";
 /// The name of the root user and role.
 const ROOT: &str = "root";
 
-/// The member that gets the directory, and its position in the log.
+/// The member to create the data directory for, and its position in the log.
 #[derive(Clone, Debug)]
 pub struct NewMember {
-    /// Written last.
+    /// The member's identity. Writing it commits the import.
     pub identity: Identity,
     /// The members, as of `position`.
-    pub directory: Directory,
+    pub member_list: MemberList,
     /// The last entry applied to the database.
     pub position: LogPosition,
-    /// The highest term that the member has seen, and the member that it voted for in it (0: none).
+    /// Raft's `(currentTerm, votedFor)`. `votedFor` is 0 if the member has not voted in that term.
     pub vote: (u64, u64),
     /// Log entries after `position`.
     pub entries: Vec<LogEntry>,
     /// The last committed entry that the member has recorded.
     pub committed: LogPosition,
-    /// How much to bump the revision. The new revision is also marked as compacted. 0: no bump.
+    /// How much to bump the revision. Unless this is 0, the new revision is also marked as compacted.
     pub revision_bump: i64,
     /// What to do with authentication.
     pub auth: RestoredAuth,
-    /// The `meta` row that makes the member a mirror of the database's cluster, if it is one. A mirror does not import
-    /// alarms.
+    /// The `meta` row with the mirror state, if the member mirrors the source cluster. Mirrors do not import alarms.
     pub mirror_state: Option<(Bytes, Bytes)>,
 }
 
@@ -91,15 +89,15 @@ pub enum RestoredAuth {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Imported {
     /// The store's revisions.
-    pub numbers: StoreRevisions,
+    pub revisions: StoreRevisions,
 }
 
 /// The directories of a member.
 #[derive(Clone, Debug)]
 pub struct Target<'a> {
-    /// `<data-dir>/member`; exists.
+    /// `<data-dir>/member`, which must exist.
     pub member_directory: &'a Path,
-    /// The log directory, if it is outside the member directory.
+    /// The Raft log (WAL) directory, if it is outside the member directory.
     pub wal_directory: Option<&'a Path>,
     /// The engine.
     pub engine: EngineKind,
@@ -116,7 +114,7 @@ pub struct Target<'a> {
 /// ```
 ///
 /// # Errors
-/// [`ImportError::Rejected`] if the target has data or the database is invalid. After an I/O error, it can be retried.
+/// [`ImportError::Rejected`] if the target has data or the database is invalid. Retrying after an I/O error is safe.
 pub fn import(
     database: &BoltFile,
     member: &NewMember,
@@ -126,7 +124,7 @@ pub fn import(
     let staging = target.member_directory.join(STAGING);
     // Discard the remains of an unfinished import.
     if staging.exists() {
-        for part in PARTS.iter().chain([&LOG]) {
+        for part in SUBDIRECTORIES.iter().chain([&LOG]) {
             remove(&target.member_directory.join(part))?;
         }
         if let Some(directory) = target.wal_directory {
@@ -138,13 +136,13 @@ pub fn import(
     fs::create_dir(&staging).map_err(io_error("create", &staging))?;
     let imported = fill_engine(database, member, target.engine, &staging, progress)?;
     match target.wal_directory {
-        Some(directory) => make_log_in_wal_directory(member, directory)?,
+        Some(directory) => create_log_in_wal_directory(member, directory)?,
         None => {
-            make_log(member, &staging.join(LOG))?;
+            create_log(member, &staging.join(LOG))?;
             rename(&staging.join(LOG), &target.member_directory.join(LOG))?;
         }
     }
-    for part in PARTS {
+    for part in SUBDIRECTORIES {
         rename(&staging.join(part), &target.member_directory.join(part))?;
     }
     sync_directory(target.member_directory)?;
@@ -157,7 +155,7 @@ pub fn import(
 /// Fails if the target has MetaStore data even though its identity is missing.
 fn check_no_existing_store(database: &BoltFile, target: &Target<'_>) -> Result<(), ImportError> {
     let has_files = |path: &PathBuf| fs::read_dir(path).is_ok_and(|mut all| all.next().is_some());
-    let parts = PARTS.iter().chain([&LOG]).map(|part| target.member_directory.join(part));
+    let parts = SUBDIRECTORIES.iter().chain([&LOG]).map(|part| target.member_directory.join(part));
     let log = target.wal_directory.filter(|directory| marker::contains_log(directory));
     match parts.filter(has_files).chain(log.map(Path::to_owned)).next() {
         None => Ok(()),
@@ -198,12 +196,12 @@ fn rename(from: &Path, to: &Path) -> Result<(), ImportError> {
     fs::rename(from, to).map_err(io_error("move", from))
 }
 
-/// Creates the log in a separate directory. That may be a mount point and may hold etcd's log, so files are moved
-/// rather than the directory: etcd's aside, then ours in.
-fn make_log_in_wal_directory(member: &NewMember, directory: &Path) -> Result<(), ImportError> {
+/// Creates the Raft log in `--wal-dir`. That directory may be a mount point and cannot be renamed, so etcd's WAL files
+/// are moved aside one by one before the new files are moved in.
+fn create_log_in_wal_directory(member: &NewMember, directory: &Path) -> Result<(), ImportError> {
     let staging = directory.join(STAGING);
     remove(&staging)?;
-    make_log(member, &staging)?;
+    create_log(member, &staging)?;
     move_etcd_log_aside(directory)?;
     for entry in fs::read_dir(&staging).map_err(io_error("list", &staging))? {
         let entry = entry.map_err(io_error("list", &staging))?;
@@ -241,15 +239,14 @@ fn fill_engine(
 ) -> Result<Imported, ImportError> {
     let engines = EngineDirectory::new(kind, staging)?;
     let engine = engines.open()?;
-    let numbers = copy(database, member, &engine, progress)?;
+    let revisions = copy_buckets(database, member, &engine, progress)?;
     if !engine.is_persistent() {
         engines.build_snapshot(&*engine)?;
     }
-    Ok(Imported { numbers })
+    Ok(Imported { revisions })
 }
 
-/// Copies every bucket into the engine.
-fn copy(
+fn copy_buckets(
     database: &BoltFile,
     member: &NewMember,
     engine: &SharedEngine,
@@ -263,7 +260,7 @@ fn copy(
     let mut importer = Importer::new(engine.clone(), compact_revision);
     copy_leases(database, member, &mut importer)?;
     copy_small_buckets(database, member, &mut importer)?;
-    for (key, value) in members::rows(&member.directory) {
+    for (key, value) in members::rows(&member.member_list) {
         importer.row(Table::Members, key, value);
     }
     let applied = applied_position::encode(&applied_state(member));
@@ -275,25 +272,25 @@ fn copy(
     if let Some(revision) = bumped {
         importer.record(Revision::new(revision, 0), false, Bytes::new())?;
     }
-    let numbers = StoreRevisions {
+    let revisions = StoreRevisions {
         revision: bumped.unwrap_or(last).max(compact_revision).max(1),
         compact_revision,
         finished_compact_revision: compactions.finished,
     };
-    importer.finish(numbers)?;
-    Ok(numbers)
+    importer.finish(revisions)?;
+    Ok(revisions)
 }
 
 fn applied_state(member: &NewMember) -> AppliedState {
     let LogPosition { term, index } = member.position;
     let stored = peer::StoredMembership {
         position: Some(peer::LogPosition { term, index }),
-        membership: Some(membership_of(&member.directory)),
+        membership: Some(membership_of(&member.member_list)),
     };
     AppliedState { position: Some(member.position), membership: stored.encode_to_vec().into() }
 }
 
-/// Revisions of compactions, from the bucket `meta`; -1: there was none.
+/// The compaction revisions in the `meta` bucket, or -1 if the store was never compacted.
 struct Compactions {
     scheduled: i64,
     finished: i64,
@@ -327,7 +324,7 @@ fn invalid_database(database: &BoltFile, what: &str) -> ImportError {
 /// Main revision of the last record; 1 when there is none.
 pub(super) fn last_revision(database: &BoltFile) -> Result<i64, ImportError> {
     let mut last = 1;
-    for_each(database, "key", |key, _| {
+    for_each_row(database, "key", |key, _| {
         last = revision_of(database, key)?.0.main;
         Ok(())
     })?;
@@ -340,7 +337,7 @@ fn revision_of(database: &BoltFile, key: &[u8]) -> Result<(Revision, bool), Impo
 }
 
 /// Visits the rows of a bucket, if it exists.
-fn for_each(
+fn for_each_row(
     database: &BoltFile,
     bucket: &str,
     mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), ImportError>,
@@ -364,7 +361,7 @@ fn copy_leases(
     member: &NewMember,
     importer: &mut Importer,
 ) -> Result<(), ImportError> {
-    for_each(database, "lease", |_, value| {
+    for_each_row(database, "lease", |_, value| {
         let lease = StoredLease::decode(value).map_err(|error| {
             invalid_database(database, &format!("a lease is damaged ({error})"))
         })?;
@@ -428,12 +425,12 @@ pub fn auth_rows(
             add(key.to_vec(), value);
         }
     }
-    for_each(database, "authRoles", |name, value| {
+    for_each_row(database, "authRoles", |name, value| {
         add([AUTH_ROLE_PREFIX, name].concat(), copied(value));
         Ok(())
     })?;
     let mut root = None;
-    for_each(database, "authUsers", |name, value| {
+    for_each_row(database, "authUsers", |name, value| {
         match auth {
             RestoredAuth::On { .. } if name == ROOT.as_bytes() => root = Some(copied(value)),
             _ => add([AUTH_USER_PREFIX, name].concat(), copied(value)),
@@ -445,14 +442,14 @@ pub fn auth_rows(
             .map_err(|error| invalid_database(database, &format!("the user root ({error})")))?;
         user.name = ROOT.into();
         user.password = root_password_hash.clone();
-        // It may have been a user without a password.
+        // Clear `no_password`, in case root was created with it.
         user.options = None;
         if !user.roles.iter().any(|role| role == ROOT) {
             user.roles.push(ROOT.to_owned());
         }
         add([AUTH_USER_PREFIX, ROOT.as_bytes()].concat(), user.encode_to_vec().into());
     }
-    // A member would exit on a row that it cannot read.
+    // Reject undecodable rows now, because they would make the member exit at startup.
     let is_damaged = |row: &&(Bytes, Bytes)| AuthState::load([Clone::clone(*row)]).is_err();
     match rows.iter().find(is_damaged) {
         Some((key, _)) => {
@@ -467,7 +464,7 @@ fn copy_history(
     importer: &mut Importer,
     progress: &mut dyn FnMut(u64),
 ) -> Result<(), ImportError> {
-    for_each(database, "key", |key, value| {
+    for_each_row(database, "key", |key, value| {
         let (revision, tombstone) = revision_of(database, key)?;
         importer.record(revision, tombstone, Bytes::copy_from_slice(value))?;
         progress((key.len() + value.len()) as u64);
@@ -476,18 +473,18 @@ fn copy_history(
 }
 
 /// Creates a log that continues after the member's position.
-fn make_log(member: &NewMember, directory: &Path) -> Result<(), ImportError> {
+fn create_log(member: &NewMember, directory: &Path) -> Result<(), ImportError> {
     let identity = LogIdentity {
         cluster_id: member.identity.cluster_id,
-        member_id: member.identity.member_id,
+        member_id: member.identity.member_id.0,
     };
     let log = RaftLog::open(Arc::new(RealDisk), directory, identity, LogOptions::default())?;
     let (term, voted_for) = member.vote;
     let vote = peer::Vote {
         term,
-        // Store "no vote" as a vote for itself. Both rule out other candidates.
+        // Store "no vote" as a self-vote. This is safe: it only stops the member from voting for others in this term.
         member: match voted_for {
-            0 => member.identity.member_id,
+            0 => member.identity.member_id.0,
             voted_for => voted_for,
         },
         committed: false,

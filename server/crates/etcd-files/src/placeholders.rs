@@ -1,6 +1,6 @@
 //! Placeholders for etcd's files in a MetaStore data directory.
 //!
-//! They make etcd refuse to start rather than form an empty cluster, and make tools see a member that has joined.
+//! They make etcd refuse to start rather than form an empty cluster, and make tools treat the member as initialized.
 //! docs/decisions/2026-12-26-placeholders-for-etcd.md explains their form.
 
 use std::fs::{self, File};
@@ -18,7 +18,7 @@ pub(crate) const DATABASE: &str = "db";
 /// Where etcd's files are kept after an import.
 pub(crate) const BACKUP_LOG_DIR: &str = "etcd-wal";
 const BACKUP_SNAPSHOT_DIR: &str = "etcd-snap";
-/// etcd treats any `*.wal` file as a log, and then finds no segment. Our own log ignores dotfiles.
+/// Given any `*.wal` file, etcd assumes that a WAL exists and then fails to open it. MetaStore ignores dotfiles.
 const LOG_PLACEHOLDER: &str = ".this-directory-belongs-to-metastore.wal";
 
 /// Creates the placeholders that are missing. `wal_directory` is `--wal-dir`.
@@ -26,11 +26,11 @@ const LOG_PLACEHOLDER: &str = ".this-directory-belongs-to-metastore.wal";
 /// # Errors
 /// [`ImportError::Io`] if one cannot be created.
 pub fn create(member_directory: &Path, wal_directory: Option<&Path>) -> Result<(), ImportError> {
-    // etcd deletes a log directory in which it finds no log.
+    // etcd deletes a WAL directory that contains no `*.wal` file.
     for directory in [&*member_directory.join(LOG_DIR)].into_iter().chain(wal_directory) {
         create_missing(directory, LOG_PLACEHOLDER, |path| File::create(path).map(drop))?;
     }
-    // A socket passes `stat` as a non-directory, yet not even root can read it.
+    // A socket satisfies checks that the file exists and is not a directory, but not even root can open it.
     create_missing(&member_directory.join(SNAPSHOT_DIR), DATABASE, |path| {
         mknodat(CWD, path, FileType::Socket, Mode::RUSR | Mode::WUSR, 0)
             // Some file systems have no sockets.

@@ -16,10 +16,10 @@ const BRANCH_ELEMENTS_MIN: usize = 2;
 /// The empty freelist page, after the two meta pages.
 const FREE_LIST_PAGE: u64 = 2;
 const FIRST_DATA_PAGE: u64 = 3;
-/// The transaction id that the file claims. Meta page 0 holds even ids, page 1 odd ones.
+/// The transaction id in the newer meta page. Meta page 0 holds even ids, page 1 odd ones.
 const TRANSACTION: u64 = 2;
 
-/// Why a file was not built.
+/// Why a file could not be built. After any of these errors, discard the partial output.
 #[derive(Debug, thiserror::Error)]
 pub enum BuildError {
     /// Writing to the sink failed.
@@ -57,7 +57,7 @@ impl Layout {
     }
 }
 
-/// Receives a file's pages in order, one at a time or with their overflow pages.
+/// Receives a file's pages in order. Each call passes one page and its overflow pages, if any.
 pub trait PageSink {
     /// Whether the sink needs the bytes. The measuring sink does not.
     const WANTS_BYTES: bool;
@@ -71,9 +71,9 @@ pub trait PageSink {
 
 /// The sink of the first pass.
 #[derive(Debug, Default)]
-pub struct Measured;
+pub struct NullSink;
 
-impl PageSink for Measured {
+impl PageSink for NullSink {
     const WANTS_BYTES: bool = false;
 
     fn write(&mut self, _: &[u8]) -> io::Result<()> {
@@ -100,15 +100,15 @@ pub struct BoltBuilder<S> {
     bucket: Option<OpenBucket>,
 }
 
-impl BoltBuilder<Measured> {
-    /// The first pass.
+impl BoltBuilder<NullSink> {
+    /// Starts the first pass, which computes the [`Layout`] without writing anything.
     pub fn measure() -> Self {
-        Self { pages: Pages::new(Measured), expected: None, buckets: Vec::new(), bucket: None }
+        Self { pages: Pages::new(NullSink), expected: None, buckets: Vec::new(), bucket: None }
     }
 }
 
 impl<S: PageSink> BoltBuilder<S> {
-    /// The second pass, into `sink`.
+    /// Starts the second pass, which writes the file to `sink`.
     ///
     /// # Errors
     /// [`BuildError::Sink`] if the first pages cannot be written.
@@ -168,7 +168,6 @@ impl<S: PageSink> BoltBuilder<S> {
     pub fn finish(mut self) -> Result<Layout, BuildError> {
         self.end_bucket()?;
         self.buckets.sort();
-        // Both passes need the complete bucket entries.
         let mut tree = Tree::default();
         for (name, value) in &self.buckets {
             let entry = Entry::Row { flags: FLAG_BUCKET, value };
@@ -219,7 +218,7 @@ impl<S: PageSink> Pages<S> {
             &Header { id: page, kind: KIND_META, count: 0, overflow: 0 }.encode(),
         );
         self.buffer.extend_from_slice(&meta.encode());
-        self.send_buffer()
+        self.flush_buffer()
     }
 
     fn write_free_list(&mut self) -> Result<(), BuildError> {
@@ -227,7 +226,7 @@ impl<S: PageSink> Pages<S> {
         self.buffer.extend_from_slice(
             &Header { id: FREE_LIST_PAGE, kind: KIND_FREE_LIST, count: 0, overflow: 0 }.encode(),
         );
-        self.send_buffer()
+        self.flush_buffer()
     }
 
     /// Writes a page of a tree and returns its number.
@@ -238,12 +237,12 @@ impl<S: PageSink> Pages<S> {
         if S::WANTS_BYTES {
             self.buffer.clear();
             page.encode(id, kind, (count - 1) as u32, &mut self.buffer);
-            self.send_buffer()?;
+            self.flush_buffer()?;
         }
         Ok(id)
     }
 
-    fn send_buffer(&mut self) -> Result<(), BuildError> {
+    fn flush_buffer(&mut self) -> Result<(), BuildError> {
         let padded = self.buffer.len().next_multiple_of(PAGE_BYTES);
         self.buffer.resize(padded, 0);
         Ok(self.sink.write(&self.buffer)?)
@@ -257,13 +256,12 @@ enum Entry<'a> {
     Child(u64),
 }
 
-/// One element; its key and value follow those of the elements before it.
+/// The header of a page element. Keys and values are concatenated in `TreePage::data`, in element order.
 #[derive(Clone, Copy)]
 struct Element {
     key_bytes: usize,
     value_bytes: usize,
-    /// Flags of a leaf element, the child of a branch element.
-    number: u64,
+    flags_or_child: u64,
 }
 
 /// A page that is being filled.
@@ -282,7 +280,7 @@ impl Default for TreePage {
 }
 
 impl TreePage {
-    /// The length that the page has with one more element.
+    /// The page's length after adding an element.
     fn bytes_with(&self, key: &[u8], entry: Entry<'_>) -> usize {
         let value_bytes = match entry {
             Entry::Row { value, .. } => value.len(),
@@ -294,12 +292,16 @@ impl TreePage {
     fn push(&mut self, key: &[u8], entry: Entry<'_>) {
         self.bytes = self.bytes_with(key, entry);
         self.data.extend_from_slice(key);
-        let (value, number) = match entry {
+        let (value, flags_or_child) = match entry {
             Entry::Row { flags, value } => (value, u64::from(flags)),
             Entry::Child(page) => (&[][..], page),
         };
         self.data.extend_from_slice(value);
-        self.elements.push(Element { key_bytes: key.len(), value_bytes: value.len(), number });
+        self.elements.push(Element {
+            key_bytes: key.len(),
+            value_bytes: value.len(),
+            flags_or_child,
+        });
     }
 
     fn first_key(&self) -> &[u8] {
@@ -311,7 +313,7 @@ impl TreePage {
         let element = self.elements.pop().expect("a full page has elements");
         let key = self.data.split_off(self.data.len() - element.key_bytes);
         self.bytes -= ELEMENT_BYTES + key.len();
-        (key, element.number)
+        (key, element.flags_or_child)
     }
 
     fn encode(&self, id: u64, kind: u16, overflow: u32, into: &mut Vec<u8>) {
@@ -325,17 +327,17 @@ impl TreePage {
         // A position is the offset from an element to its key.
         let mut position = ELEMENT_BYTES * self.elements.len();
         for element in &self.elements {
-            let at = (position as u32).to_le_bytes();
+            let offset = (position as u32).to_le_bytes();
             let key_bytes = (element.key_bytes as u32).to_le_bytes();
             if kind == KIND_LEAF {
-                into.extend_from_slice(&(element.number as u32).to_le_bytes());
-                into.extend_from_slice(&at);
+                into.extend_from_slice(&(element.flags_or_child as u32).to_le_bytes());
+                into.extend_from_slice(&offset);
                 into.extend_from_slice(&key_bytes);
                 into.extend_from_slice(&(element.value_bytes as u32).to_le_bytes());
             } else {
-                into.extend_from_slice(&at);
+                into.extend_from_slice(&offset);
                 into.extend_from_slice(&key_bytes);
-                into.extend_from_slice(&element.number.to_le_bytes());
+                into.extend_from_slice(&element.flags_or_child.to_le_bytes());
             }
             position = position + element.key_bytes + element.value_bytes - ELEMENT_BYTES;
         }
@@ -351,7 +353,7 @@ struct Level {
     open: TreePage,
 }
 
-/// A tree that grows at its right edge. Level 0 holds the leaves.
+/// A B+ tree that is bulk-loaded in key order. Level 0 holds the leaves.
 #[derive(Default)]
 struct Tree {
     levels: Vec<Level>,
@@ -419,22 +421,22 @@ impl Tree {
         Some(encoded)
     }
 
-    /// Writes what is left and returns the root.
+    /// Writes the buffered pages and returns the root page's id.
     fn finish<S: PageSink>(mut self, pages: &mut Pages<S>) -> Result<u64, BuildError> {
         if self.levels.is_empty() {
             self.levels.push(Level::default());
         }
         let mut level = 0;
         loop {
-            let top = level + 1 == self.levels.len();
+            let is_root_level = level + 1 == self.levels.len();
             let Level { held, open } = std::mem::take(&mut self.levels[level]);
             let (first, last) = match held {
-                Some(held) => two_children_each(held, open),
+                Some(held) => rebalance_last_pages(held, open),
                 None => (None, open),
             };
             if let Some(first) = first {
                 self.write_page(pages, level, &first)?;
-            } else if top {
+            } else if is_root_level {
                 return pages.write(&last, kind(level));
             }
             self.write_page(pages, level, &last)?;
@@ -444,11 +446,11 @@ impl Tree {
 }
 
 /// Rebalances the last two branch pages of a level so that each has two children, or merges them.
-fn two_children_each(mut first: TreePage, last: TreePage) -> (Option<TreePage>, TreePage) {
+fn rebalance_last_pages(mut first: TreePage, last: TreePage) -> (Option<TreePage>, TreePage) {
     if last.elements.len() >= BRANCH_ELEMENTS_MIN {
         return (Some(first), last);
     }
-    let only_child = Entry::Child(last.elements[0].number);
+    let only_child = Entry::Child(last.elements[0].flags_or_child);
     if first.elements.len() <= BRANCH_ELEMENTS_MIN {
         first.push(last.first_key(), only_child);
         return (None, first);

@@ -22,10 +22,10 @@ const BUCKETS_MAX: usize = 1024;
 /// Maximum problems that a check lists.
 const PROBLEMS_MAX: usize = 32;
 
-/// Visitor of the rows of a bucket: key and value. Break ends the scan.
+/// Called with the key and value of each row. `Break` ends the scan.
 type Visitor<'a> = dyn FnMut(&[u8], &[u8]) -> Result<ControlFlow<()>, FileError> + 'a;
 
-/// Visitor of the elements of a tree: the page and the element.
+/// Called with each leaf element and the id of its page.
 type ElementVisitor<'a> =
     dyn FnMut(u64, LeafElement<'_>) -> Result<ControlFlow<()>, FileError> + 'a;
 
@@ -69,7 +69,7 @@ pub struct Integrity {
 struct Walk {
     visited: Vec<u64>,
     last_key: Vec<u8>,
-    started: bool,
+    has_last_key: bool,
 }
 
 impl Walk {
@@ -77,7 +77,7 @@ impl Walk {
         Self {
             visited: vec![0; usize::try_from(pages.div_ceil(64)).unwrap_or(0)],
             last_key: Vec::new(),
-            started: false,
+            has_last_key: false,
         }
     }
 
@@ -92,7 +92,7 @@ impl Walk {
         new
     }
 
-    fn has(&self, page: u64) -> bool {
+    fn is_visited(&self, page: u64) -> bool {
         self.visited.get((page / 64) as usize).is_some_and(|word| word & (1 << (page % 64)) != 0)
     }
 }
@@ -108,8 +108,8 @@ impl BoltFile {
     /// Opens a file and reads its bucket list. A trailing digest is allowed.
     ///
     /// # Errors
-    /// [`FileError::Foreign`] if it is not a bbolt file, [`FileError::Damaged`] if it is truncated or inconsistent, or
-    /// [`FileError::Io`].
+    /// [`FileError::WrongFormat`] if it is not a bbolt file, [`FileError::Damaged`] if it is corrupt or truncated,
+    /// or [`FileError::Io`].
     pub fn open(path: &Path) -> Result<Self, FileError> {
         let io = |source| FileError::Io { verb: "open", path: path.to_owned(), source };
         let file = File::open(path).map_err(io)?;
@@ -192,7 +192,7 @@ impl BoltFile {
         Ok(found)
     }
 
-    /// Checks what bbolt's own check does: every page is free or reachable exactly once, keys ascend, and nothing
+    /// Verifies, like `bbolt check`, that every page is free or reachable exactly once, keys ascend, and nothing
     /// points outside the file.
     ///
     /// # Errors
@@ -224,12 +224,12 @@ impl BoltFile {
             match self.read_free_list(&mut walk) {
                 Ok(free) => {
                     for page in free {
-                        if walk.has(page) {
+                        if walk.is_visited(page) {
                             record(format!("page {page} is free and in use"));
                         }
                         walk.mark(page);
                     }
-                    for page in (0..self.meta.pages).filter(|page| !walk.has(*page)) {
+                    for page in (0..self.meta.pages).filter(|page| !walk.is_visited(*page)) {
                         record(format!("page {page} is neither free nor in use"));
                     }
                 }
@@ -279,7 +279,7 @@ impl BoltFile {
         walk: &mut Walk,
         visit: &mut Visitor<'_>,
     ) -> Result<(), FileError> {
-        walk.started = false;
+        walk.has_last_key = false;
         let mut rows = |_: u64, element: LeafElement<'_>| visit(element.key, element.value);
         match bucket {
             Bucket::Root(root) => self.scan_tree(*root, 0, walk, &mut rows).map(|_| ()),
@@ -342,10 +342,10 @@ impl BoltFile {
             if element.key.is_empty() {
                 return Err(self.damaged_page(page, "a row without a key"));
             }
-            if walk.started && element.key <= walk.last_key.as_slice() {
+            if walk.has_last_key && element.key <= walk.last_key.as_slice() {
                 return Err(self.damaged_page(page, "keys are out of order"));
             }
-            walk.started = true;
+            walk.has_last_key = true;
             walk.last_key.clear();
             walk.last_key.extend_from_slice(element.key);
             if visit(page, element)?.is_break() {
@@ -355,7 +355,7 @@ impl BoltFile {
         Ok(ControlFlow::Continue(()))
     }
 
-    /// A page with its overflow.
+    /// Reads a page and its overflow pages.
     fn read_page(
         &self,
         page: u64,
@@ -383,7 +383,7 @@ impl BoltFile {
         if let Some(walk) = walk {
             for part in page..page + count {
                 if !walk.mark(part) {
-                    return Err(self.damaged_page(part, "a page is reached twice"));
+                    return Err(self.damaged_page(part, "multiple references"));
                 }
             }
         }
@@ -469,20 +469,18 @@ fn read_meta(path: &Path, file: &File, file_bytes: u64) -> Result<Meta, FileErro
         return Ok(meta);
     }
     let damaged = |what: String| FileError::Damaged { path: path.to_owned(), offset: 0, what };
-    let foreign = |found: &str| FileError::Foreign {
+    let wrong_format = |found: &str| FileError::WrongFormat {
         path: path.to_owned(),
         expected: "bbolt database",
         found: found.to_owned(),
     };
     Err(match first {
-        None => foreign(&format!("it has {file_bytes} bytes only")),
-        Some(Err(MetaError::Magic)) => foreign("its magic number is wrong"),
+        None => wrong_format(&format!("it is only {file_bytes} bytes long")),
+        Some(Err(MetaError::Magic)) => wrong_format("its magic number is wrong"),
         Some(Err(MetaError::Version(version))) => {
-            foreign(&format!("it has format version {version}, but only 2 is supported"))
+            wrong_format(&format!("it has format version {version}, but only 2 is supported"))
         }
-        Some(Err(MetaError::PageBytes(bytes))) => {
-            damaged(format!("a page cannot have {bytes} bytes"))
-        }
+        Some(Err(MetaError::PageBytes(bytes))) => damaged(format!("invalid page size {bytes}")),
         Some(Err(MetaError::Checksum) | Ok(_)) => {
             damaged("both meta pages have a wrong checksum".to_owned())
         }

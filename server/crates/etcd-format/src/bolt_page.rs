@@ -1,11 +1,11 @@
 //! The pages of a bbolt file.
 //!
 //! ```text
-//! page    = id u64 ‖ kind u16 ‖ count u16 ‖ overflow u32 ‖ …       overflow: further pages it fills
+//! page    = id u64 ‖ kind u16 ‖ count u16 ‖ overflow u32 ‖ …       overflow: the number of additional pages
 //! leaf    = page ‖ { flags u32 ‖ position u32 ‖ key length u32 ‖ value length u32 }* ‖ { key ‖ value }*
 //! branch  = page ‖ { position u32 ‖ key length u32 ‖ page id u64 }* ‖ { key }*
 //! meta    = page ‖ magic u32 ‖ version u32 ‖ page size u32 ‖ flags u32 ‖ root bucket ‖ free list u64
-//!           ‖ first unused page u64 ‖ transaction u64 ‖ FNV-1a of the meta so far u64
+//!           ‖ first unused page u64 ‖ transaction u64 ‖ FNV-1a of the preceding meta fields u64
 //! bucket  = root page u64 ‖ sequence u64, followed by the inline leaf if the root page is 0
 //! ```
 //!
@@ -30,7 +30,7 @@ pub(crate) const KIND_FREE_LIST: u16 = 0x10;
 
 /// Flag of an element whose value is a bucket.
 pub(crate) const FLAG_BUCKET: u32 = 0x01;
-/// The freelist page id of a file that has none.
+/// Stored as the freelist page id if the freelist is not persisted (`NoFreelistSync`).
 pub(crate) const NO_FREE_LIST: u64 = u64::MAX;
 
 const MAGIC: u32 = 0xED0C_DAED;
@@ -126,12 +126,12 @@ impl Header {
     }
 }
 
-pub(crate) fn u32_at(bytes: &[u8], at: usize) -> u32 {
-    u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"))
+pub(crate) fn u32_at(bytes: &[u8], offset: usize) -> u32 {
+    u32::from_le_bytes(bytes[offset..offset + 4].try_into().expect("four bytes"))
 }
 
-pub(crate) fn u64_at(bytes: &[u8], at: usize) -> u64 {
-    u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"))
+pub(crate) fn u64_at(bytes: &[u8], offset: usize) -> u64 {
+    u64::from_le_bytes(bytes[offset..offset + 8].try_into().expect("eight bytes"))
 }
 
 fn fnv1a(bytes: &[u8]) -> u64 {

@@ -35,7 +35,7 @@ pub enum DigestCheck {
     },
 }
 
-/// Compares a snapshot's digest with its database. Reads the whole file.
+/// Verifies a snapshot's trailing digest. Reads the whole file.
 ///
 /// # Errors
 /// [`FileError::Io`] if the file cannot be read.
@@ -49,12 +49,12 @@ pub fn check(path: &Path) -> Result<DigestCheck, FileError> {
     file.seek(SeekFrom::Start(0)).map_err(io)?;
     let mut hash = Sha256::new();
     let mut buffer = vec![0; BUFFER_BYTES];
-    let mut left = file_bytes - DIGEST_BYTES as u64;
-    while left > 0 {
-        let part = usize::try_from(left).map_or(BUFFER_BYTES, |left| left.min(BUFFER_BYTES));
-        file.read_exact(&mut buffer[..part]).map_err(io)?;
-        hash.update(&buffer[..part]);
-        left -= part as u64;
+    let mut remaining = file_bytes - DIGEST_BYTES as u64;
+    while remaining > 0 {
+        let length = usize::try_from(remaining).map_or(BUFFER_BYTES, |n| n.min(BUFFER_BYTES));
+        file.read_exact(&mut buffer[..length]).map_err(io)?;
+        hash.update(&buffer[..length]);
+        remaining -= length as u64;
     }
     let mut stored = [0; DIGEST_BYTES];
     file.read_exact(&mut stored).map_err(io)?;

@@ -1,12 +1,12 @@
-//! Why a file cannot be read.
+//! File errors.
 
 use std::io;
 use std::path::PathBuf;
 
-/// Why a file cannot be read. None of these errors is transient.
+/// Why a file cannot be read or written. Retrying alone does not help.
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
-    /// An I/O operation failed.
+    /// An I/O operation failed. Check the path, its permissions and the disk.
     #[error("cannot {verb} {}: {source}", path.display())]
     Io {
         /// The action that failed.
@@ -16,9 +16,9 @@ pub enum FileError {
         /// The underlying error.
         source: io::Error,
     },
-    /// The file is of another kind.
+    /// The file is not in the expected format. Check the path.
     #[error("{} is not a {expected}: {found}", path.display())]
-    Foreign {
+    WrongFormat {
         /// The file.
         path: PathBuf,
         /// The expected kind of file.
@@ -26,14 +26,14 @@ pub enum FileError {
         /// A description of its content.
         found: String,
     },
-    /// The file is inconsistent.
+    /// The file is corrupt. Use another copy.
     #[error("{} is damaged at byte {offset}: {what}; nothing was repaired, use another copy", path.display())]
     Damaged {
         /// The file.
         path: PathBuf,
         /// The offset of the inconsistency.
         offset: u64,
-        /// A description of it.
+        /// A description of the inconsistency.
         what: String,
     },
 }

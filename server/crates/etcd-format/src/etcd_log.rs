@@ -3,7 +3,7 @@
 //! ```text
 //! file   = record*  (then zeros)
 //! record = length u64 little endian ‖ walpb.Record ‖ 0 to 7 bytes of padding
-//! length = 56 bits of length; in the top byte 0x80 | padding when there is any
+//! length = the record size in the low 56 bits; for a padded record, the top byte is 0x80 | padding size
 //! ```
 //!
 //! Checksums are cumulative from the start of the log. Each file starts with a record that carries over the checksum
@@ -29,7 +29,7 @@ const SECTOR_BYTES: usize = 512;
 /// Maximum record size, far above etcd's request limit.
 const RECORD_BYTES_MAX: u64 = 1 << 30;
 /// etcd preallocates this much for each file.
-const FILE_BYTES: u64 = 64 << 20;
+const SEGMENT_BYTES: u64 = 64 << 20;
 
 #[derive(Clone, PartialEq, Message)]
 struct Record {
@@ -72,10 +72,10 @@ pub struct EtcdHardState {
     /// The highest term that the member has seen.
     #[prost(uint64, optional, tag = "1")]
     pub term: Option<u64>,
-    /// The member that it voted for in that term; 0: none.
+    /// The candidate voted for in that term, or 0.
     #[prost(uint64, optional, tag = "2")]
     pub vote: Option<u64>,
-    /// The last committed index that it had recorded.
+    /// The commit index.
     #[prost(uint64, optional, tag = "3")]
     pub commit: Option<u64>,
 }
@@ -92,10 +92,10 @@ pub struct EtcdConfState {
     /// For joint consensus, which etcd does not use.
     #[prost(uint64, repeated, packed = "false", tag = "3")]
     pub voters_outgoing: Vec<u64>,
-    /// As above.
+    /// Unused, like `voters_outgoing`.
     #[prost(uint64, repeated, packed = "false", tag = "4")]
     pub learners_next: Vec<u64>,
-    /// As above.
+    /// Unused, like `voters_outgoing`.
     #[prost(bool, optional, tag = "5")]
     pub auto_leave: Option<bool>,
 }
@@ -210,48 +210,47 @@ pub struct EtcdLog {
     pub cluster_id: u64,
     /// Term, vote and committed index.
     pub state: EtcdHardState,
-    /// The term of the entry at the requested index, or `None` if it is no longer in the log.
+    /// The term of the entry at the applied index, or `None` if it is no longer in the log.
     pub term_at: Option<u64>,
-    /// The entries up to the requested index that the caller selected.
-    pub earlier: Vec<EtcdEntry>,
-    /// The log holds every entry from this index to `last_index`; 0: it has no entries.
+    /// The entries up to the applied index that passed the filter given to [`EtcdLog::read`].
+    pub applied_entries: Vec<EtcdEntry>,
+    /// The log holds every entry from this index to `last_index`. Both are 0 if the log is empty.
     pub first_index: u64,
-    /// The last entry; 0: there is none.
+    /// The index of the last entry.
     pub last_index: u64,
-    /// The entries after the requested index.
+    /// The entries after the applied index.
     pub entries: Vec<EtcdEntry>,
-    /// The newest snapshot that the member had according to the log.
+    /// The index of the newest snapshot recorded in the log.
     pub snapshot_index: u64,
     /// Whether the last record is torn: etcd crashed while writing it, so it was never acknowledged.
     pub has_torn_tail: bool,
 }
 
 impl EtcdLog {
-    /// Reads the log in a directory. Keeps all entries after `after`, but only those earlier ones that `should_keep`
-    /// selects, since there may be many and most are already in the database.
+    /// Reads a WAL directory. Keeps all entries after the index `applied`, and filters the others with `should_keep`.
     ///
     /// # Errors
-    /// [`FileError::Foreign`] if there is no log, [`FileError::Damaged`] for corruption before the last record, or
+    /// [`FileError::WrongFormat`] if there is no log, [`FileError::Damaged`] for corruption before the last record, or
     /// [`FileError::Io`].
     pub fn read(
         directory: &Path,
-        after: u64,
+        applied: u64,
         should_keep: fn(&EtcdEntry) -> bool,
     ) -> Result<Self, FileError> {
         let paths = log_files(directory)?;
         let mut log = Self::default();
         let mut checksum = 0;
         for (number, path) in paths.iter().enumerate() {
-            let last = number + 1 == paths.len();
+            let is_last_file = number + 1 == paths.len();
             let mut file = LogFile::open(path, checksum)?;
-            while let Some(record) = file.next(last)? {
-                log.add(record, after, should_keep, &file)?;
+            while let Some(record) = file.next(is_last_file)? {
+                log.add(record, applied, should_keep, &file)?;
             }
             checksum = file.checksum;
             log.has_torn_tail = file.torn;
         }
         if log.member_id == 0 {
-            return Err(FileError::Foreign {
+            return Err(FileError::WrongFormat {
                 path: directory.to_owned(),
                 expected: "write-ahead log from etcd",
                 found: "it has no member id".to_owned(),
@@ -263,7 +262,7 @@ impl EtcdLog {
     fn add(
         &mut self,
         record: Record,
-        after: u64,
+        applied: u64,
         should_keep: fn(&EtcdEntry) -> bool,
         file: &LogFile,
     ) -> Result<(), FileError> {
@@ -279,17 +278,17 @@ impl EtcdLog {
             ENTRY => {
                 let entry = EtcdEntry::decode(data).map_err(undecodable)?;
                 self.track_index(entry.index.unwrap_or_default());
-                if entry.index.unwrap_or_default() <= after {
-                    self.add_earlier(entry, after, should_keep)
+                if entry.index.unwrap_or_default() <= applied {
+                    self.add_applied(entry, applied, should_keep)
                 } else {
-                    self.add_entry(entry, after, file)?
+                    self.append(entry, applied, file)?
                 }
             }
             SNAPSHOT => {
                 let snapshot = LogSnapshot::decode(data).map_err(undecodable)?;
                 let index = snapshot.index.unwrap_or_default();
                 self.snapshot_index = self.snapshot_index.max(index);
-                if index == after && index > 0 {
+                if index == applied && index > 0 {
                     self.term_at = self.term_at.or(snapshot.term);
                 }
             }
@@ -310,22 +309,21 @@ impl EtcdLog {
         self.last_index = index;
     }
 
-    /// An entry replaces the one at its index and removes what followed it.
-    fn add_earlier(&mut self, entry: EtcdEntry, after: u64, should_keep: fn(&EtcdEntry) -> bool) {
+    /// As in Raft, an entry overwrites any entry at the same index and truncates the log after it.
+    fn add_applied(&mut self, entry: EtcdEntry, applied: u64, should_keep: fn(&EtcdEntry) -> bool) {
         self.entries.clear();
-        self.earlier.retain(|earlier| earlier.index < entry.index);
-        if entry.index == Some(after) {
+        self.applied_entries.retain(|kept| kept.index < entry.index);
+        if entry.index == Some(applied) {
             self.term_at = entry.term;
         }
         if should_keep(&entry) {
-            self.earlier.push(entry);
+            self.applied_entries.push(entry);
         }
     }
 
-    /// Like [`EtcdLog::add_earlier`], for an entry that is always kept.
-    fn add_entry(&mut self, entry: EtcdEntry, after: u64, file: &LogFile) -> Result<(), FileError> {
+    fn append(&mut self, entry: EtcdEntry, applied: u64, file: &LogFile) -> Result<(), FileError> {
         let index = entry.index.unwrap_or_default();
-        let position = (index - after - 1) as usize;
+        let position = (index - applied - 1) as usize;
         if position > self.entries.len() {
             return Err(file.damaged("there is a gap in the entry indexes"));
         }
@@ -348,7 +346,7 @@ fn log_files(directory: &Path) -> Result<Vec<PathBuf>, FileError> {
     }
     files.sort();
     let Some((first, _)) = files.first() else {
-        return Err(FileError::Foreign {
+        return Err(FileError::WrongFormat {
             path: directory.to_owned(),
             expected: "write-ahead log from etcd",
             found: "it has no .wal files".to_owned(),
@@ -360,7 +358,7 @@ fn log_files(directory: &Path) -> Result<Vec<PathBuf>, FileError> {
             return Err(FileError::Damaged {
                 path: path.clone(),
                 offset: 0,
-                what: "the file before it is missing".to_owned(),
+                what: "the previous WAL segment is missing".to_owned(),
             });
         }
     }
@@ -373,7 +371,7 @@ fn sequence_of(name: &str) -> Option<u64> {
     u64::from_str_radix(sequence, 16).ok()
 }
 
-/// One file that is being read.
+/// A reader of one WAL segment.
 struct LogFile {
     path: PathBuf,
     reader: BufReader<File>,
@@ -406,10 +404,10 @@ impl LogFile {
     fn torn_tail_or_error(
         &mut self,
         is_torn: bool,
-        last: bool,
+        is_last_file: bool,
         what: &str,
     ) -> Result<Option<Record>, FileError> {
-        if is_torn && last {
+        if is_torn && is_last_file {
             self.torn = true;
             return Ok(None);
         }
@@ -430,12 +428,12 @@ impl LogFile {
     }
 
     /// The next record; `None` at the end of the file.
-    fn next(&mut self, last: bool) -> Result<Option<Record>, FileError> {
+    fn next(&mut self, is_last_file: bool) -> Result<Option<Record>, FileError> {
         if self.offset == self.bytes {
             return Ok(None);
         }
         let Some(length) = self.read(8)? else {
-            return self.torn_tail_or_error(true, last, "a record is truncated");
+            return self.torn_tail_or_error(true, is_last_file, "a record is truncated");
         };
         let field = u64::from_le_bytes(length.try_into().expect("eight bytes"));
         if field == 0 {
@@ -452,11 +450,11 @@ impl LogFile {
         self.offset += 8;
         let Some(bytes) = self.read(length + padding)? else {
             self.offset -= 8;
-            return self.torn_tail_or_error(true, last, "a record is truncated");
+            return self.torn_tail_or_error(true, is_last_file, "a record is truncated");
         };
-        let is_torn = has_empty_sector(&bytes, self.offset);
+        let is_torn = has_zeroed_sector(&bytes, self.offset);
         let Ok(record) = Record::decode(&bytes[..length as usize]) else {
-            return self.torn_tail_or_error(is_torn, last, "a record cannot be decoded");
+            return self.torn_tail_or_error(is_torn, is_last_file, "a record cannot be decoded");
         };
         let stored = record.checksum.unwrap_or_default();
         if record.kind == Some(CHECKSUM) {
@@ -468,7 +466,7 @@ impl LogFile {
             let data = record.data.as_deref().unwrap_or_default();
             self.checksum = crc32c::crc32c_append(self.checksum, data);
             if stored != self.checksum {
-                return self.torn_tail_or_error(is_torn, last, "a checksum is wrong");
+                return self.torn_tail_or_error(is_torn, is_last_file, "a checksum is wrong");
             }
         }
         self.offset += length + padding;
@@ -477,15 +475,15 @@ impl LogFile {
 }
 
 /// Whether a sector of the record is all zeros, meaning that it was not written before the crash.
-fn has_empty_sector(bytes: &[u8], offset: u64) -> bool {
+fn has_zeroed_sector(bytes: &[u8], offset: u64) -> bool {
     let mut rest = bytes;
     let mut room = SECTOR_BYTES - (offset % SECTOR_BYTES as u64) as usize;
     while !rest.is_empty() {
-        let (sector, after) = rest.split_at(room.min(rest.len()));
+        let (sector, tail) = rest.split_at(room.min(rest.len()));
         if sector.iter().all(|byte| *byte == 0) {
             return true;
         }
-        rest = after;
+        rest = tail;
         room = SECTOR_BYTES;
     }
     false
@@ -549,14 +547,14 @@ impl NewEtcdLog {
                 checksum: Some(checksum),
                 data: (kind != CHECKSUM).then(|| data.into()),
             };
-            put_record(&mut records, &record);
+            append_record(&mut records, &record);
         };
         let metadata =
             Metadata { node_id: Some(self.member_id), cluster_id: Some(self.cluster_id) };
         add(CHECKSUM, Vec::new());
         add(METADATA, metadata.encode_to_vec());
-        let begin = LogSnapshot { index: Some(0), term: Some(0), members: None };
-        add(SNAPSHOT, begin.encode_to_vec());
+        let initial = LogSnapshot { index: Some(0), term: Some(0), members: None };
+        add(SNAPSHOT, initial.encode_to_vec());
         for (number, (id, json)) in self.members.iter().enumerate() {
             let change = EtcdConfChange {
                 id: None,
@@ -587,14 +585,14 @@ impl NewEtcdLog {
             .write(true)
             .open(&path)
             .and_then(|file| {
-                file.set_len(FILE_BYTES)?;
+                file.set_len(SEGMENT_BYTES)?;
                 file.sync_all()
             })
             .map_err(|source| FileError::Io { verb: "reserve space for", path, source })
     }
 }
 
-fn put_record(records: &mut Vec<u8>, record: &Record) {
+fn append_record(records: &mut Vec<u8>, record: &Record) {
     let bytes = record.encode_to_vec();
     let padding = (8 - bytes.len() % 8) % 8;
     let mut field = bytes.len() as u64;

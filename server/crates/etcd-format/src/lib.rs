@@ -8,8 +8,7 @@
 //! file ─► BoltFile ─► rows in key order
 //! ```
 //!
-//! Both directions need only a few pages of memory, whatever the size of the database. All input is validated: a
-//! corrupt or foreign file yields an error.
+//! Reading and writing need only a few pages of memory, whatever the database size. Malformed input yields an error.
 
 mod bolt_builder;
 mod bolt_file;
@@ -20,7 +19,7 @@ pub mod etcd_log;
 #[cfg(test)]
 mod tests;
 
-pub use bolt_builder::{BoltBuilder, BuildError, Layout, Measured, PageSink};
+pub use bolt_builder::{BoltBuilder, BuildError, Layout, NullSink, PageSink};
 pub use bolt_file::{BoltFile, Bucket, Integrity, Row};
 pub use bolt_page::PAGE_BYTES;
 pub use error::FileError;

@@ -61,7 +61,7 @@ fn assert_round_trip(contents: &Contents) {
     assert_eq!(integrity.problems, Vec::<String>::new());
 }
 
-fn numbered(count: u32, key_bytes: usize, value_bytes: usize) -> BTreeMap<Vec<u8>, Vec<u8>> {
+fn numbered_rows(count: u32, key_bytes: usize, value_bytes: usize) -> BTreeMap<Vec<u8>, Vec<u8>> {
     (0..count)
         .map(|number| {
             let mut key = vec![b'k'; key_bytes];
@@ -72,7 +72,7 @@ fn numbered(count: u32, key_bytes: usize, value_bytes: usize) -> BTreeMap<Vec<u8
 }
 
 #[test]
-fn files_of_every_shape_are_read_back() {
+fn files_of_every_shape_round_trip() {
     for (count, key_bytes, value_bytes) in [
         (0, 1, 0),
         (1, 1, 0),
@@ -87,19 +87,19 @@ fn files_of_every_shape_are_read_back() {
         (1, 1, 3_000_000),
     ] {
         let contents = Contents::from([
-            ("a".to_owned(), numbered(count, key_bytes, value_bytes)),
+            ("a".to_owned(), numbered_rows(count, key_bytes, value_bytes)),
             ("b".to_owned(), BTreeMap::new()),
-            ("c".to_owned(), numbered(2, 1, 1)),
+            ("c".to_owned(), numbered_rows(2, 1, 1)),
         ]);
         assert_round_trip(&contents);
     }
 }
 
 #[test]
-fn every_number_of_leaves_gives_a_tree() {
+fn leaf_counts_around_a_branch_split_round_trip() {
     // One row fills a leaf; 100 children fill a branch: the last branch may be left with one child.
     for count in (95..108).chain(195..210) {
-        let contents = Contents::from([("a".to_owned(), numbered(count, 20, 3000))]);
+        let contents = Contents::from([("a".to_owned(), numbered_rows(count, 20, 3000))]);
         assert_round_trip(&contents);
     }
 }
@@ -116,10 +116,10 @@ fn rows_out_of_order_are_rejected() {
 }
 
 #[test]
-fn foreign_files_are_reported() {
+fn non_bbolt_files_are_rejected() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     for (bytes, expected) in
-        [(&b""[..], "it has 0 bytes only"), (&[7; 9000][..], "its magic number is wrong")]
+        [(&b""[..], "it is only 0 bytes long"), (&[7; 9000][..], "its magic number is wrong")]
     {
         let path = save(directory.path(), bytes);
         let error = read(&path).expect_err("no database");
@@ -133,7 +133,7 @@ proptest! {
     #![proptest_config(metastore_mutations::proptest_config(16))]
 
     #[test]
-    fn random_contents_are_read_back(
+    fn random_contents_round_trip(
         contents in prop::collection::btree_map(
             "[a-z]{1,9}",
             prop::collection::btree_map(
@@ -147,23 +147,22 @@ proptest! {
         assert_round_trip(&contents);
     }
 
-    /// A corrupt file is rejected or reads as something else, but never panics.
     #[test]
-    fn damage_never_panics(
-        place in any::<prop::sample::Index>(),
+    fn corruption_never_panics(
+        position in any::<prop::sample::Index>(),
         bits in 1u8..,
-        cut in any::<prop::sample::Index>(),
-        cuts in any::<bool>(),
+        length in any::<prop::sample::Index>(),
+        should_truncate in any::<bool>(),
     ) {
         let contents = Contents::from([
-            ("key".to_owned(), numbered(400, 17, 60)),
-            ("meta".to_owned(), numbered(5, 3, 9)),
+            ("key".to_owned(), numbered_rows(400, 17, 60)),
+            ("meta".to_owned(), numbered_rows(5, 3, 9)),
         ]);
         let mut bytes = build(&contents);
-        let at = place.index(bytes.len());
+        let at = position.index(bytes.len());
         bytes[at] ^= bits;
-        if cuts {
-            bytes.truncate(cut.index(bytes.len()));
+        if should_truncate {
+            bytes.truncate(length.index(bytes.len()));
         }
         let directory = tempfile::tempdir().expect("a temporary directory");
         let path = save(directory.path(), &bytes);
@@ -215,16 +214,16 @@ mod log {
         let (log, file) = write(directory.path());
         let mut intact = std::fs::read(&file).expect("the file is accessible");
         let end = intact.iter().rposition(|byte| *byte != 0).expect("records") + 1;
-        // etcd preallocates many megabytes, which each corrupted copy would otherwise have.
+        // Drop most of the 64 MiB of preallocated space, so that each corrupted copy is quick to write.
         intact.truncate(end + 4096);
-        let mut damaged = 0;
-        for at in (0..end).step_by(3) {
+        // Only a checksum can detect a change here.
+        let payload = intact.windows(8).position(|part| part == b"{\"id\":7}").expect("a member");
+        for at in (0..end).step_by(3).chain([payload]) {
             let mut bytes = intact.clone();
             bytes[at] ^= 0x10;
             std::fs::write(&file, bytes).expect("the file is accessible");
-            damaged += usize::from(EtcdLog::read(&log, 0, |_| true).is_err());
+            assert!(EtcdLog::read(&log, 0, |_| true).is_err() || at != payload);
         }
-        assert!(damaged > 0, "checksums cover the records");
         std::fs::write(&file, &intact[..end - 9]).expect("the file is accessible");
         let read = EtcdLog::read(&log, 0, |_| true).expect("a log that ends early");
         assert!(read.has_torn_tail);

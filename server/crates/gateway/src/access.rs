@@ -9,7 +9,7 @@ use crate::json;
 
 const WILDCARD: &str = "*";
 
-/// The rules of one member.
+/// The allowed origins and host names.
 pub struct AccessRules {
     origins: HashSet<String>,
     hosts: HashSet<String>,
@@ -22,20 +22,20 @@ impl AccessRules {
     }
 
     /// Returns the error response if the request's host or origin is not allowed.
-    pub fn rejection<B>(&self, request: &Request<B>, secure: bool) -> Option<HttpResponse> {
-        self.check_host(request, secure).or_else(|| self.check_origin(request))
+    pub fn rejection<B>(&self, request: &Request<B>, is_tls: bool) -> Option<HttpResponse> {
+        self.check_host(request, is_tls).or_else(|| self.check_origin(request))
     }
 
-    /// Rejects unknown host names, to prevent DNS rebinding (CVE-2018-5702). With TLS, the certificate prevents it.
-    fn check_host<B>(&self, request: &Request<B>, secure: bool) -> Option<HttpResponse> {
-        if secure || allows(&self.hosts, None) {
+    /// Rejects unknown host names, to prevent DNS rebinding (CVE-2018-5702). TLS connections are not vulnerable.
+    fn check_host<B>(&self, request: &Request<B>, is_tls: bool) -> Option<HttpResponse> {
+        if is_tls || allows(&self.hosts, None) {
             return None;
         }
-        let host = host_name(&request_host(request));
+        let host = strip_port(&request_host(request));
         if allows(&self.hosts, Some(&host)) {
             return None;
         }
-        tracing::warn!(host, "refused an HTTP request for a host that is not in --host-whitelist");
+        tracing::warn!(host, "rejected an HTTP request for a host that is not in --host-whitelist");
         Some(http_response::error(StatusCode::MISDIRECTED_REQUEST, &unknown_host(&host)))
     }
 
@@ -56,11 +56,11 @@ impl AccessRules {
         }
         tracing::warn!(
             %origin,
-            "refused an HTTP request from an origin that is not in --cors"
+            "rejected an HTTP request from an origin that is not in --cors"
         );
         Some(http_response::error(
             StatusCode::FORBIDDEN,
-            &format!("--cors does not name the origin of this web page, {origin:?}.\n"),
+            &format!("--cors does not allow the origin of this web page, {origin:?}.\n"),
         ))
     }
 
@@ -90,14 +90,14 @@ impl AccessRules {
             HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE"),
         );
         headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, allowed);
-        // The plain HTTP API lists its headers itself.
+        // The plain HTTP API sets its own list of allowed headers.
         headers
             .entry(header::ACCESS_CONTROL_ALLOW_HEADERS)
             .or_insert(HeaderValue::from_static("accept, content-type, authorization"));
     }
 }
 
-/// Whether a list allows a name. An empty list, or one with a star, allows all.
+/// Whether a list allows a name. An empty list, or one with `*`, allows all. `None` matches only such lists.
 fn allows(list: &HashSet<String>, name: Option<&str>) -> bool {
     list.is_empty() || list.contains(WILDCARD) || name.is_some_and(|name| list.contains(name))
 }
@@ -115,8 +115,7 @@ fn request_host<B>(request: &Request<B>) -> String {
         .unwrap_or_default()
 }
 
-/// Strips the port from a host.
-fn host_name(authority: &str) -> String {
+fn strip_port(authority: &str) -> String {
     let without_port = match authority.rsplit_once(':') {
         Some((host, port)) if !host.contains(':') && !port.contains(']') => host,
         Some((host, _)) if host.starts_with('[') && host.ends_with(']') => &host[1..host.len() - 1],
@@ -135,7 +134,7 @@ fn unknown_host(host: &str) -> String {
 }
 
 /// Rewrites `/v3beta/` to `/v3/`.
-pub fn rename_beta_path<B>(request: &mut Request<B>) {
+pub fn rewrite_beta_path<B>(request: &mut Request<B>) {
     let Some(rest) = request.uri().path().strip_prefix(json::BETA_PREFIX) else {
         return;
     };
@@ -164,7 +163,7 @@ mod tests {
             ("[::1]", "[::1]"),
             ("", ""),
         ] {
-            assert_eq!(host_name(host), expected, "{host}");
+            assert_eq!(strip_port(host), expected, "{host}");
         }
     }
 }

@@ -1,6 +1,6 @@
-//! Path normalisation: `//health`, `/./health` and `/he%61lth` are `/health`.
+//! Path normalisation: `//health`, `/./health` and `/he%61lth` all become `/health`.
 //!
-//! etcd redirects to the clean path. Paths of the plain HTTP API are not normalised: keys may contain any bytes.
+//! etcd redirects such requests; MetaStore rewrites them. The plain HTTP API is exempt: keys may hold any bytes.
 
 use http::{Request, Uri};
 use percent_encoding::percent_decode_str;

@@ -7,7 +7,7 @@
 //! * [`clean_path`]: path normalisation.
 //!
 //! This crate only translates: every request becomes an in-process call of a
-//! [`Callee`](metastore_grpc::in_process::Callee), with the credentials of its client.
+//! [`LocalService`](metastore_grpc::in_process::LocalService), with the credentials of its client.
 
 pub mod access;
 pub mod clean_path;
@@ -18,9 +18,9 @@ pub mod ui;
 /// Limits of a gateway.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// The largest message of a call, in bytes.
+    /// The maximum size of a gRPC request message, in bytes.
     pub receive_bytes_max: usize,
-    /// The largest value of a key, in bytes: `--max-request-bytes`.
+    /// The maximum size of a value, in bytes: `--max-request-bytes`.
     pub request_bytes_max: usize,
 }
 

@@ -68,7 +68,7 @@ impl File {
     }
 }
 
-/// Compresses a file without its comment lines and indentation, which saves more than a tenth.
+/// Strips comment lines and indentation, which saves over 10%, and gzips the rest.
 fn compress(content: &[u8]) -> Bytes {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
     content
@@ -94,7 +94,7 @@ pub struct Ui {
 }
 
 impl Ui {
-    /// Handles a request for one of the web UI's files. `None`: the path is not part of the web UI.
+    /// Handles a request for one of the web UI's files. Returns `None` for paths outside the web UI.
     pub fn serve<B>(&self, request: &Request<B>) -> Option<HttpResponse> {
         let path = request.uri().path();
         let file = match path.strip_prefix(PREFIX) {
@@ -128,7 +128,7 @@ impl Ui {
     }
 }
 
-/// Whether the Overview needs this request. It is served while the member is still waiting for its cluster.
+/// Whether to serve this request before the member is ready, so that the Overview page works during startup.
 pub fn is_served_before_ready<B>(request: &Request<B>) -> bool {
     let path = request.uri().path();
     // The path is not cleaned yet: `/ui/../v3/` must not pass.
@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_load_only_what_is_served() {
+    fn all_imported_files_are_served() {
         for File { name, content, .. } in FILES.iter() {
             let content = std::str::from_utf8(content).expect("text");
             for part in content.split("\"./").skip(1) {

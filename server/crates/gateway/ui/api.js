@@ -25,7 +25,7 @@ async function send(path, options) {
   const headers = token ? { Authorization: token } : {};
   const response = await fetch(`../${path}`, { headers, cache: "no-store", ...options }).catch((error) => {
     if (error.name !== "TimeoutError") options.signal?.throwIfAborted();
-    // A browser does not report why.
+    // Browsers do not expose the cause of a network error.
     throw new CallError(0, "This member is not responding.", { cause: error });
   });
   if (response.ok) return response;

@@ -1,26 +1,26 @@
 // Keys and values are bytes, here as Uint8Array. In JSON they are base64, and on screen they are text.
 
 export function fromBase64(text = "") {
-  const letters = atob(text);
-  const bytes = new Uint8Array(letters.length);
+  const binary = atob(text);
+  const bytes = new Uint8Array(binary.length);
   // Much faster than Uint8Array.from with a function.
-  for (let at = 0; at < letters.length; at += 1) bytes[at] = letters.charCodeAt(at);
+  for (let offset = 0; offset < binary.length; offset += 1) bytes[offset] = binary.charCodeAt(offset);
   return bytes;
 }
 
 export function toBase64(bytes) {
-  let letters = "";
-  // Not all at once: a call has a limited number of arguments.
-  for (let at = 0; at < bytes.length; at += 0x8000) {
-    letters += String.fromCharCode(...bytes.subarray(at, at + 0x8000));
+  let binary = "";
+  // Convert in chunks, because engines limit the number of function arguments.
+  for (let offset = 0; offset < bytes.length; offset += 0x8000) {
+    binary += String.fromCharCode(...bytes.subarray(offset, offset + 0x8000));
   }
-  return btoa(letters);
+  return btoa(binary);
 }
 
 const strictDecoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 const encoder = new TextEncoder();
 
-// Decodes the bytes as UTF-8. Null: they are invalid.
+// Decodes the bytes as UTF-8. Returns null if they are not valid UTF-8.
 export function asText(bytes) {
   try {
     return strictDecoder.decode(bytes);
@@ -31,30 +31,30 @@ export function asText(bytes) {
 
 const escaped = (byte) => `\\x${byte.toString(16).padStart(2, "0")}`;
 // Control characters, direction marks, invisible characters, and text that looks like an escaped byte.
-const HIDDEN = /[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]|\\(?=x[0-9a-fA-F]{2})/gu;
+const NEEDS_ESCAPE = /[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]|\\(?=x[0-9a-fA-F]{2})/gu;
 
-// Returns one readable line, which `parse` turns back into the same bytes.
+// Formats bytes as one line of text with \xNN escapes. `parse` is the inverse.
 export function show(bytes) {
   const text = asText(bytes);
   if (text === null) {
     const plain = (byte) => byte >= 0x20 && byte < 0x7f && byte !== 0x5c;
     return Array.from(bytes, (byte) => (plain(byte) ? String.fromCharCode(byte) : escaped(byte))).join("");
   }
-  return text.replace(HIDDEN, (letter) => Array.from(encoder.encode(letter), escaped).join(""));
+  return text.replace(NEEDS_ESCAPE, (char) => Array.from(encoder.encode(char), escaped).join(""));
 }
 
 export function parse(text) {
   const parts = text.split(/\\x([0-9a-fA-F]{2})/);
-  const bytes = parts.flatMap((part, number) => (number % 2 ? [parseInt(part, 16)] : [...encoder.encode(part)]));
+  const bytes = parts.flatMap((part, index) => (index % 2 ? [parseInt(part, 16)] : [...encoder.encode(part)]));
   return Uint8Array.from(bytes);
 }
 
-export const isSame = (a, b) => a?.length === b?.length && a.every((byte, at) => byte === b[at]);
+export const isSame = (a, b) => a?.length === b?.length && a.every((byte, offset) => byte === b[offset]);
 
 export const encode = (text) => encoder.encode(text);
 
 // Returns the range end for a prefix. For an empty prefix, the range has no end.
-export function endOf(prefix) {
+export function prefixEnd(prefix) {
   let length = prefix.length;
   while (length > 0 && prefix[length - 1] === 0xff) length -= 1;
   if (length === 0) return Uint8Array.of(0);
@@ -65,18 +65,18 @@ export function endOf(prefix) {
 
 export function join(...parts) {
   const bytes = new Uint8Array(parts.reduce((sum, part) => sum + part.length, 0));
-  let at = 0;
+  let offset = 0;
   for (const part of parts) {
-    bytes.set(part, at);
-    at += part.length;
+    bytes.set(part, offset);
+    offset += part.length;
   }
   return bytes;
 }
 
-// Returns the key in an input field, as `show` writes it. Typed text is literal: only the prefilled part can have escaped bytes.
-export function typed({ value, defaultValue }) {
-  const written = value.startsWith(defaultValue) ? defaultValue : "";
-  return show(join(parse(written), encode(value.slice(written.length))));
+// Returns an input field's key in the format of `show`. Escapes are interpreted only in the prefilled part.
+export function inputKey({ value, defaultValue }) {
+  const prefilled = value.startsWith(defaultValue) ? defaultValue : "";
+  return show(join(parse(prefilled), encode(value.slice(prefilled.length))));
 }
 
 // Keys in URLs are percent-encoded.

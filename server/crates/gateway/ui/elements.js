@@ -2,7 +2,7 @@
 
 const SVG = ["svg", "path", "line", "circle", "text", "g", "rect"];
 
-// h("a.button", { href }, child, …). Stored data stays text: it never becomes markup.
+// Creates an element: h("a.button", { href }, child, …). Strings become text nodes and are never parsed as HTML.
 export function h(name, ...children) {
   const [tag, ...classes] = name.split(".");
   const element = SVG.includes(tag)
@@ -34,7 +34,7 @@ export function size(bytes) {
   return `${value.toFixed(unit && value < 10 ? 1 : 0)} ${["B", "KiB", "MiB", "GiB", "TiB"][unit]}`;
 }
 
-// A duration in the unit that fits: 0.27 ms, 48 s, 12 d.
+// Formats a duration in a suitable unit: 0.27 ms, 48 s, 12 d.
 export function duration(seconds) {
   const [, unit, length] = [
     [1, "ms", 1e-3],
@@ -47,7 +47,7 @@ export function duration(seconds) {
   return `${value.toFixed(unit !== "ms" || value >= 10 ? 0 : value < 0.995 ? 2 : 1)} ${unit}`;
 }
 
-// A key up to its last slash, and links to the Keys view.
+// Returns the key up to and including its last slash.
 export const prefixOf = (key) => key.slice(0, key.lastIndexOf("/") + 1);
 export const link = (parameters) =>
   `#/keys?${Object.entries(parameters)
@@ -71,10 +71,10 @@ export const facts = (texts) =>
     "p.facts",
     texts.map((text) => text && h("span", text)),
   );
-export const bar = (value, most, isBad) =>
-  h(isBad ? "span.bar.warn" : "span.bar", { "--share": `${(value / most) * 100}%` });
+export const bar = (value, max, isBad) =>
+  h(isBad ? "span.bar.warn" : "span.bar", { "--share": `${(value / max) * 100}%` });
 
-// Copies a text, and confirms that on the button. Avoids the Clipboard API, which needs TLS.
+// Returns a click handler that copies `text`. Avoids the Clipboard API, which needs TLS.
 export const copy =
   (text) =>
   ({ currentTarget }) => {
@@ -105,7 +105,7 @@ export const firstSteps = (isReadOnly) => [
   !isReadOnly && h("p", "No terminal at hand? ", h("a", { href: "#/keys?new=greeting" }, "Write it in the web UI")),
 ];
 
-// Replaces only the children that differ: nothing moves under the pointer, and the focus stays.
+// Replaces only the children that differ, to preserve hover state and focus.
 export function patch(parent, children) {
   const old = [...parent.children];
   for (const [at, child] of children.entries()) {
@@ -116,8 +116,8 @@ export function patch(parent, children) {
 }
 
 // Returns a table. Rows are lists of cells. A column whose heading begins with a space is right-aligned.
-export function table(caption, heads, rows) {
-  const side = (head) => (head.startsWith(" ") ? ".number" : "");
+export function table(caption, headers, rows) {
+  const align = (head) => (head.startsWith(" ") ? ".number" : "");
   return h(
     "table.cards",
     { "aria-label": caption },
@@ -125,7 +125,7 @@ export function table(caption, heads, rows) {
       "thead",
       h(
         "tr",
-        heads.map((head) => h(head ? `th${side(head)}` : "td", head)),
+        headers.map((head) => h(head ? `th${align(head)}` : "td", head)),
       ),
     ),
     h(
@@ -133,7 +133,7 @@ export function table(caption, heads, rows) {
       rows.map((row) =>
         h(
           "tr",
-          row.map((cell, column) => h(`td${side(heads[column])}`, { "data-head": heads[column].trim() }, cell)),
+          row.map((cell, column) => h(`td${align(headers[column])}`, { "data-head": headers[column].trim() }, cell)),
         ),
       ),
     ),
@@ -141,7 +141,7 @@ export function table(caption, heads, rows) {
 }
 
 // Runs a form's action, and shows its progress in the form. The fields keep their input until the action is done.
-export async function attempt(form, work) {
+export async function submitForm(form, work) {
   const [state, button] = ["[role=status]", "footer > :last-child"].map((part) => form.querySelector(part));
   if (button.ariaBusy === "true") return false;
   const setBusy = (isBusy) => {
@@ -168,13 +168,13 @@ export async function attempt(form, work) {
 export function openDialog(title, text, action, fields, isDangerous, work) {
   const closed = new AbortController();
   const input = () => Object.fromEntries(new FormData(form));
-  const keepText = (event) => {
+  const preventCloseIfDirty = (event) => {
     if (form.querySelector("textarea")?.value) event.preventDefault();
   };
   const submit = async (event) => {
     if (!work) return;
     event.preventDefault();
-    if (await attempt(form, (report) => work(input(), report, closed.signal))) dialog.close("yes");
+    if (await submitForm(form, (report) => work(input(), report, closed.signal))) dialog.close("yes");
   };
   const form = h(
     "form",
@@ -190,13 +190,13 @@ export function openDialog(title, text, action, fields, isDangerous, work) {
       h(isDangerous ? "button.danger" : "button.main", { value: "yes" }, action),
     ),
   );
-  // Each has its own element: a login may be needed while another dialog has text that is not saved.
-  const dialog = h("dialog", { "aria-label": title, oncancel: keepText }, form);
+  // Dialogs can stack: a login may be needed while another dialog has unsaved text.
+  const dialog = h("dialog", { "aria-label": title, oncancel: preventCloseIfDirty }, form);
   // Browsers let a `cancel` handler block only the first Esc.
   document.addEventListener(
     "keydown",
     (event) => {
-      if (event.key === "Escape" && !dialog.nextElementSibling) keepText(event);
+      if (event.key === "Escape" && !dialog.nextElementSibling) preventCloseIfDirty(event);
     },
     { signal: closed.signal },
   );
@@ -216,7 +216,7 @@ export function openDialog(title, text, action, fields, isDangerous, work) {
 }
 
 // Makes a whole list one tab stop. The arrow keys, Home and End move within it.
-export function arrows(list) {
+export function enableArrowKeys(list) {
   list.addEventListener("focusin", ({ target }) => {
     for (const item of list.querySelectorAll("a")) item.tabIndex = item === target ? 0 : -1;
   });
@@ -230,12 +230,12 @@ export function arrows(list) {
   });
 }
 
-// Updates the entries of such a list. The focus stays on its entry, and goes to the first one if that is gone.
-export function fill(list, entries, chosen) {
+// Updates a list that uses `enableArrowKeys`. If the focused entry was removed, the first entry gets the focus.
+export function updateList(list, entries, selectedId) {
   const hasFocus = list.contains(document.activeElement);
   const links = entries.map((entry) => entry.closest("a") ?? entry.querySelector("a")).filter(Boolean);
-  const stop = links.find(({ id }) => id === (hasFocus ? document.activeElement.id : chosen)) ?? links[0];
-  if (stop) stop.tabIndex = 0;
+  const tabStop = links.find(({ id }) => id === (hasFocus ? document.activeElement.id : selectedId)) ?? links[0];
+  if (tabStop) tabStop.tabIndex = 0;
   patch(list, entries);
   if (hasFocus && !list.contains(document.activeElement))
     list.querySelector("a[tabindex='0']")?.focus({ preventScroll: true });

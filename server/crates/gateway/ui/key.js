@@ -1,25 +1,25 @@
-// One key: its value, its history, and edits that never overwrite another client's change.
+// The detail view of a key: its value, its history, and an editor that saves with compare-and-swap.
 
-import { asText, encode, isSame, typed } from "./bytes.js";
-import { openDialog, attempt, copy, count, date, facts, prefixOf, h, link, number, size, time } from "./elements.js";
+import { asText, encode, isSame, inputKey } from "./bytes.js";
+import { openDialog, submitForm, copy, count, date, facts, prefixOf, h, link, number, size, time } from "./elements.js";
 import { timeOf } from "./recent.js";
 import * as store from "./store.js";
-import { compare, forms, isObject, parse, prepare, summary } from "./value.js";
+import { compare, formatsOf, isKubernetesObject, parse, prepare, summary } from "./value.js";
 
 const VERSIONS_PER_PAGE = 12;
-// Equal lines that are shown around a difference.
+// The number of context lines in a diff.
 const CONTEXT = 3;
 const LINES_MAX = 5000;
-const KINDS = { "+": ".added", "-": ".removed", " ": "" };
+const DIFF_CLASSES = { "+": ".added", "-": ".removed", " ": "" };
 
 const open = (parameters) => {
   location.hash = link(parameters);
 };
 // Notifies the lists that a key was created or deleted.
 const refresh = () => document.dispatchEvent(new Event("refresh"));
-const at = (revision, archived) =>
-  archived
-    ? `${date(archived)} ${time(archived, false)}`
+const revisionTime = (revision, timestamp) =>
+  timestamp
+    ? `${date(timestamp)} ${time(timestamp, false)}`
     : timeOf(Number(revision)) && time(timeOf(Number(revision)), false);
 // Calls a function of archive.js, if an archiver is connected. If it fails, the cluster's own data is still shown.
 const fromArchive = ({ status, signal, reportError }, name, ...rest) =>
@@ -38,9 +38,9 @@ function replace(main, children) {
 }
 
 // Field names are dimmed, so that the values stand out.
-function render([mark, line], sign = "") {
+function renderLine([mark, line], sign = "") {
   const [, name, rest] = line.match(/^(\s*(?:- )?(?:"[^"]*"|[\w./-]+):)(.*)$/) ?? [null, "", line];
-  return h(`span${KINDS[mark]}`, sign, name && h("i", name), `${rest}\n`);
+  return h(`span${DIFF_CLASSES[mark]}`, sign, name && h("i", name), `${rest}\n`);
 }
 
 // Returns the text of a value, cut after LINES_MAX lines.
@@ -49,13 +49,13 @@ function renderValue(lines) {
   return h(
     "pre",
     { tabindex: 0 },
-    lines.slice(0, LINES_MAX).map((line) => render(line)),
+    lines.slice(0, LINES_MAX).map((line) => renderLine(line)),
     rest > 0 && `… ${count(rest, "line")} more. Use Copy to get all of them.`,
   );
 }
 const unchanged = (text) => text.split("\n").map((line) => [" ", line]);
 
-// Shows a key and keeps it up to date. After an error, it retries at the next status update. `before` is the text shown so far.
+// Shows a key and keeps it up to date. Errors are retried at the next status poll. `before` is the last text shown.
 export function showKey(view, key, before) {
   const { signal, reportError } = view;
   const retry = () => {
@@ -79,7 +79,7 @@ async function draw(view, key, before) {
     replace(main, [
       h("h1", last ? "This key has been deleted." : "There is no such key."),
       h("p.key", key),
-      last && facts([`deleted at revision ${number(last.deleted)}`, at(last.deleted, last.deletedTime)]),
+      last && facts([`deleted at revision ${number(last.deleted)}`, revisionTime(last.deleted, last.deletedTime)]),
       !isReadOnly &&
         h(
           "div.tools",
@@ -89,10 +89,10 @@ async function draw(view, key, before) {
         ),
       versions,
     ]);
-    await store.changed(key, {
+    await store.waitForChange(key, {
       signal,
       reportError,
-      isOne: true,
+      isSingleKey: true,
       next: BigInt(last && !last.plan ? last.deleted + 1 : 0),
     });
     showKey(view, key, "");
@@ -101,17 +101,17 @@ async function draw(view, key, before) {
   await prepare(entry.bytes);
   signal.throwIfAborted();
   const object = parse(entry.bytes);
-  const part = isReadOnly && parameters.get("show") === "edit" ? "value" : (parameters.get("show") ?? "value");
-  const available = forms(entry.bytes);
-  const [form, make] = available.find(([name]) => name === parameters.get("as")) ?? available[0];
-  const text = make();
+  const activeTab = isReadOnly && parameters.get("show") === "edit" ? "value" : (parameters.get("show") ?? "value");
+  const available = formatsOf(entry.bytes);
+  const [format, toText] = available.find(([name]) => name === parameters.get("as")) ?? available[0];
+  const text = toText();
   const tab = (name, title) =>
-    h("a", { href: link({ key, show: name }), "aria-current": part === name ? "page" : null }, title);
-  const tools = part === "value" && [
+    h("a", { href: link({ key, show: name }), "aria-current": activeTab === name ? "page" : null }, title);
+  const tools = activeTab === "value" && [
     h(
       "select",
       { "aria-label": "Format", onchange: ({ target }) => open({ key, as: target.value }) },
-      available.map(([name]) => h("option", { selected: name === form }, name)),
+      available.map(([name]) => h("option", { selected: name === format }, name)),
     ),
     h("button", { onclick: copy(text) }, "Copy"),
     !isReadOnly && [
@@ -121,17 +121,17 @@ async function draw(view, key, before) {
   ];
   const lines = before === undefined ? unchanged(text) : compare(before, text).filter(([mark]) => mark !== "-");
   const content =
-    part === "history"
+    activeTab === "history"
       ? await history(view, key, entry, before !== undefined)
-      : part === "edit"
+      : activeTab === "edit"
         ? editor(view, key, entry, object)
         : renderValue(lines);
   signal.throwIfAborted();
-  const changed = at(entry.revision);
+  const changed = revisionTime(entry.revision);
   replace(main, [
     h(
       "h1",
-      isObject(object)
+      isKubernetesObject(object)
         ? [h("span.soft", `${object.kind} `), object.metadata.name]
         : key.slice(prefixOf(key).length) || key,
     ),
@@ -147,7 +147,7 @@ async function draw(view, key, before) {
     h("div.tools", h("nav", { "aria-label": "Parts" }, tab("value", "Value"), tab("history", "History")), tools),
     content,
   ]);
-  if (part === "edit") {
+  if (activeTab === "edit") {
     main.querySelector("textarea")?.focus();
     return;
   }
@@ -156,17 +156,17 @@ async function draw(view, key, before) {
     await new Promise((resolve) => {
       document.addEventListener("status", resolve, { once: true, signal });
     });
-  else await store.changed(key, { signal, reportError, isOne: true, next: entry.now + 1n });
+  else await store.waitForChange(key, { signal, reportError, isSingleKey: true, next: entry.storeRevision + 1n });
   showKey(view, key, text);
 }
 
-// The lines that differ between two versions, in the clearest form that shows a difference.
-function difference(before, after) {
-  const next = new Map(forms(after.bytes));
+// Renders a diff of two versions, using the first display format in which they differ.
+function renderDiff(before, after) {
+  const next = new Map(formatsOf(after.bytes));
   const isHidden = parse(after.bytes)?.kind === "Secret";
-  const texts = forms(before.bytes)
+  const texts = formatsOf(before.bytes)
     .slice(0, isHidden ? 1 : undefined)
-    .map(([name, make]) => [make(), next.get(name)?.()])
+    .map(([name, toText]) => [toText(), next.get(name)?.()])
     .find(([old, text]) => text !== undefined && old !== text);
   if (!texts)
     return h(
@@ -182,14 +182,14 @@ function difference(before, after) {
     lines.slice(Math.max(0, index - CONTEXT), index + CONTEXT + 1).some(([mark]) => mark !== " ");
   const parts = [];
   for (let index = 0; index < lines.length && parts.length < LINES_MAX; index += 1) {
-    if (isNear(index)) parts.push(render(lines[index], `${lines[index][0]} `));
+    if (isNear(index)) parts.push(renderLine(lines[index], `${lines[index][0]} `));
     else if (isNear(index + 1)) parts.push(h("span.soft", "⋯"));
   }
   return h("pre", parts);
 }
 
-// Shows a key's versions, also if it is deleted. `isShown`: expanded versions stay expanded.
-async function history(view, key, latest, isShown) {
+// Shows a key's versions, even if the key is deleted. On a redraw, expanded versions stay expanded.
+async function history(view, key, latest, isRedraw) {
   const { main, parameters, signal, reportError, isReadOnly } = view;
   const limit = Number(parameters.get("versions")) || VERSIONS_PER_PAGE;
   const versions = [latest];
@@ -210,7 +210,7 @@ async function history(view, key, latest, isShown) {
   await prepare(...versions.map(({ bytes }) => bytes));
   const current = latest.deleted ? store.MISSING : latest;
   const restore = async (version) => {
-    const warning = isObject(parse(version.bytes))
+    const warning = isKubernetesObject(parse(version.bytes))
       ? "This bypasses the API server and its validation. Prefer kubectl. "
       : "";
     const effect = `${warning}This version had ${leaseText(version)}. The key ${current.lease === "0" ? "gets none" : `keeps ${leaseText(current)}`}.`;
@@ -221,14 +221,14 @@ async function history(view, key, latest, isShown) {
         "Restore",
         null,
         false,
-        (_, report, closed) => store.change(key, current, version.bytes, report, closed),
+        (_, report, closed) => store.compareAndSwap(key, current, version.bytes, report, closed),
       ))
     )
       return;
     open({ key });
     refresh();
   };
-  const earlier = isShown ? [...main.querySelectorAll("details")] : [];
+  const earlier = isRedraw ? [...main.querySelectorAll("details")] : [];
   const isOpen = (revision) =>
     earlier.length
       ? earlier.some(({ open, dataset }) => open && dataset.revision === String(revision))
@@ -249,7 +249,7 @@ async function history(view, key, latest, isShown) {
         h(
           "summary",
           number(version.revision),
-          h("span.soft", at(version.revision, version.time)),
+          h("span.soft", revisionTime(version.revision, version.time)),
           h("span.name", title),
         ),
         content,
@@ -259,7 +259,7 @@ async function history(view, key, latest, isShown) {
         if (!details.open || content.childElementCount) return;
         const isDeleted = version === latest && latest.deleted;
         content.append(
-          before && !isDeleted ? difference(before, version) : renderValue(unchanged(forms(version.bytes)[0][1]())),
+          before && !isDeleted ? renderDiff(before, version) : renderValue(unchanged(formatsOf(version.bytes)[0][1]())),
         );
         if ((index > 0 || isDeleted) && !isReadOnly)
           content.append(h("button", { onclick: () => restore(version).catch(reportError) }, "Restore this version"));
@@ -281,14 +281,14 @@ async function history(view, key, latest, isShown) {
 
 // Unsaved edits, each with the version that it is based on, so that the back button loses nothing.
 const drafts = new Map();
-document.addEventListener("forget", () => drafts.clear());
+document.addEventListener("userchange", () => drafts.clear());
 window.addEventListener("beforeunload", (event) => {
-  const isTyped = [...document.querySelectorAll("dialog textarea")].some(({ value }) => value);
-  if (drafts.size || isTyped) event.preventDefault();
+  const hasUnsavedText = [...document.querySelectorAll("dialog textarea")].some(({ value }) => value);
+  if (drafts.size || hasUnsavedText) event.preventDefault();
 });
 
 function editor({ signal }, key, entry, object) {
-  if (isObject(object)) {
+  if (isKubernetesObject(object)) {
     const { name, namespace } = object.metadata;
     return h(
       "p",
@@ -305,28 +305,29 @@ function editor({ signal }, key, entry, object) {
     return h("p", "This value cannot be edited as text. metastorectl can write any bytes.");
   const draft = drafts.get(key);
   let base = draft?.base ?? entry;
-  const keep = () => {
+  const saveDraft = () => {
     if (field.value === asText(base.bytes)) drafts.delete(key);
     else drafts.set(key, { text: field.value, base });
   };
-  const field = h("textarea", { "aria-label": "New value", spellcheck: "false", oninput: keep }, draft?.text ?? text);
+  const field = h("textarea", { "aria-label": "New value", spellcheck: "false" }, draft?.text ?? text);
+  field.addEventListener("input", saveDraft);
   const write = async (report) => {
     try {
-      await store.change(key, base, encode(field.value), report, signal);
+      await store.compareAndSwap(key, base, encode(field.value), report, signal);
     } catch (error) {
       if (error.status !== 412) throw error;
       const newest = (await store.read(key, 0, signal)) ?? store.MISSING;
       error.details = newest.revision
-        ? [" Save again to replace this:", difference(base, newest)]
+        ? [" Save again to replace this:", renderDiff(base, newest)]
         : [" It has been deleted. Save again to create it."];
       base = newest;
-      keep();
+      saveDraft();
       throw error;
     }
   };
   const save = async (event) => {
     event.preventDefault();
-    if (!(await attempt(form, write))) return;
+    if (!(await submitForm(form, write))) return;
     drafts.delete(key);
     if (!signal.aborted) open({ key });
   };
@@ -348,12 +349,12 @@ function editor({ signal }, key, entry, object) {
 }
 
 async function remove(key, entry, object) {
-  const effect = isObject(object)
+  const effect = isKubernetesObject(object)
     ? "This bypasses the API server, so finalizers do not run. Prefer kubectl delete."
     : "Clients that watch this key are notified immediately.";
   if (
     !(await openDialog(`Delete ${key}?`, effect, "Delete", null, true, (_, report, closed) =>
-      store.change(key, entry, null, report, closed),
+      store.compareAndSwap(key, entry, null, report, closed),
     ))
   )
     return;
@@ -366,12 +367,13 @@ export async function create(name) {
     h("input.key", { name: "key", value: name, required: true, spellcheck: "false" }),
     h("textarea", { name: "value" }, drafts.get(name)?.text),
   ];
-  const write = (_, report, closed) => store.change(typed(field), store.MISSING, encode(value.value), report, closed);
+  const write = (_, report, closed) =>
+    store.compareAndSwap(inputKey(field), store.MISSING, encode(value.value), report, closed);
   if (
     !(await openDialog("New key", "", "Create", [h("label", "Key", field), h("label", "Value", value)], false, write))
   )
     return;
   drafts.delete(name);
-  open({ key: typed(field) });
+  open({ key: inputKey(field) });
   refresh();
 }

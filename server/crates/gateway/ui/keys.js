@@ -1,7 +1,19 @@
 // The Keys view: a tree of prefixes and a list of keys. key.js shows the selected key.
 
-import { typed } from "./bytes.js";
-import { FORBIDDEN, arrows, count, fill, firstSteps, prefixOf, h, icon, link, number, size } from "./elements.js";
+import { inputKey } from "./bytes.js";
+import {
+  FORBIDDEN,
+  enableArrowKeys,
+  count,
+  updateList,
+  firstSteps,
+  prefixOf,
+  h,
+  icon,
+  link,
+  number,
+  size,
+} from "./elements.js";
 import { create, showKey } from "./key.js";
 import * as store from "./store.js";
 import { show as watch } from "./watch.js";
@@ -14,20 +26,20 @@ const BACKOFF_FACTOR = 50;
 // Prefixes that have another name in kubectl.
 const ALIASES = { "/registry/": "Kubernetes", "/registry/minions/": "nodes" };
 
-export async function show({ main, parameters: first, signal, status, reportError, isReadOnly, user }) {
-  const opened = new Set(["/registry/"]);
-  const loaded = new Map();
-  let sort = first.get("sort") ?? "id";
+export async function show({ main, parameters: initialParameters, signal, status, reportError, isReadOnly, user }) {
+  const expanded = new Set(["/registry/"]);
+  const prefixCache = new Map();
+  let sort = initialParameters.get("sort") ?? "id";
   let prefix = null;
   let names = [];
   let shownKey = null;
-  // Set while the prefix has no keys: shows it again.
-  let showAgain = null;
-  let drawings = 0;
-  let chosen = new AbortController();
+  // While the prefix is empty, this callback redraws its pane once a key appears.
+  let onFirstKey = null;
+  let latestRender = 0;
+  let selection = new AbortController();
   let searching = new AbortController();
 
-  const heads = Object.entries({ id: "Prefix", keys: "Keys", bytes: "Size" }).map(([column, title]) =>
+  const headers = Object.entries({ id: "Prefix", keys: "Keys", bytes: "Size" }).map(([column, title]) =>
     h(
       "button.quiet",
       {
@@ -52,9 +64,10 @@ export async function show({ main, parameters: first, signal, status, reportErro
   const list = h("ul", { "aria-label": "Keys" });
   const value = h("article");
   const add =
-    !isReadOnly && h("button", { type: "button", onclick: () => create(typed(search)).catch(reportError) }, "New key");
+    !isReadOnly &&
+    h("button", { type: "button", onclick: () => create(inputKey(search)).catch(reportError) }, "New key");
   main.append(
-    h("section.prefixes", h("div.heads", heads), tree),
+    h("section.prefixes", h("div.heads", headers), tree),
     h(
       "section.names",
       h("form", { role: "search", onsubmit: (event) => event.preventDefault() }, search, add),
@@ -63,20 +76,20 @@ export async function show({ main, parameters: first, signal, status, reportErro
     ),
     value,
   );
-  arrows(tree);
-  arrows(list);
+  enableArrowKeys(tree);
+  enableArrowKeys(list);
 
   async function rows(parent, level) {
-    if (!loaded.has(parent)) loaded.set(parent, store.prefixes(parent, signal));
-    const all = await loaded.get(parent).catch((error) => {
-      loaded.delete(parent);
+    if (!prefixCache.has(parent)) prefixCache.set(parent, store.prefixes(parent, signal));
+    const all = await prefixCache.get(parent).catch((error) => {
+      prefixCache.delete(parent);
       throw error;
     });
     const prefixes = all.toSorted((a, b) => (sort === "id" ? 0 : b[sort] - a[sort]));
     const largest = Math.max(...prefixes.map(({ bytes }) => bytes), 1);
     const nodes = await Promise.all(
       prefixes.map(async ({ id, keys, bytes, isEstimate, hasChildren }) => {
-        const isOpen = hasChildren && opened.has(id);
+        const isOpen = hasChildren && expanded.has(id);
         const name = h(
           "span.name",
           id.slice(parent.length, -1).replace(/^\/(?=.)/, ""),
@@ -108,22 +121,22 @@ export async function show({ main, parameters: first, signal, status, reportErro
   }
 
   async function drawTree() {
-    drawings += 1;
-    const drawing = drawings;
+    latestRender += 1;
+    const renderId = latestRender;
     const all = await rows("", 1).catch((error) => {
-      // A user who may read only one prefix has no tree, but the names and values there.
+      // A user who may read only one prefix cannot load the tree, but can still list and read those keys.
       if (error.status !== 403) throw error;
       tree.hidden = true;
       return [];
     });
-    if (drawing !== drawings) return;
-    fill(tree, all, prefix);
-    for (const head of heads) head.ariaPressed = String(head.value === sort);
+    if (renderId !== latestRender) return;
+    updateList(tree, all, prefix);
+    for (const head of headers) head.ariaPressed = String(head.value === sort);
   }
 
-  function toggle(id, isOpen = !opened.has(id)) {
-    opened[isOpen ? "add" : "delete"](id);
-    loaded.delete(id);
+  function toggle(id, isOpen = !expanded.has(id)) {
+    expanded[isOpen ? "add" : "delete"](id);
+    prefixCache.delete(id);
     tree.ariaBusy = "true";
     drawTree()
       .catch(reportError)
@@ -141,14 +154,14 @@ export async function show({ main, parameters: first, signal, status, reportErro
     if (/^Arrow(Left|Right)$/.test(key)) toggle(target.id, key === "ArrowRight");
   });
 
-  // Shows the `known` names, and loads further ones until there are at least `least`, or no more.
-  async function drawNames(known = [], least = PAGE) {
+  // Shows the `known` names, and loads further pages until it has `minimum` names or reaches the end.
+  async function drawNames(known = [], minimum = PAGE) {
     searching.abort();
     searching = new AbortController();
     const { signal: superseded } = searching;
     // Stale results are dimmed during a slow search.
     list.ariaBusy = "true";
-    const text = typed(search);
+    const text = inputKey(search);
     let isPrefix = !text || text.includes("/");
     const matching = [...known];
     let page = null;
@@ -162,19 +175,19 @@ export async function show({ main, parameters: first, signal, status, reportErro
             AbortSignal.any([signal, superseded]),
           );
         page = await next().catch((error) => {
-          // A word search reads all keys. If the user may not, the text is tried as a prefix.
+          // A word search reads all keys. If permission is denied, retry with the text as a prefix.
           if (isPrefix || error.status !== 403) throw error;
           isPrefix = true;
           return next();
         });
         matching.push(...page.items);
-      } while (page.items.length === PAGE && matching.length < least);
+      } while (page.items.length === PAGE && matching.length < minimum);
     } catch (error) {
       if (error.status !== 403) throw error;
       // The user may have permission for just this key.
-      const one = text && (await store.read(text, 0, superseded).catch(() => null));
+      const entry = text && (await store.read(text, 0, superseded).catch(() => null));
       superseded.throwIfAborted();
-      if (one) page = { count: matching.push({ key: text, bytes: one.bytes.length }) };
+      if (entry) page = { count: matching.push({ key: text, bytes: entry.bytes.length }) };
     } finally {
       if (!superseded.aborted) list.ariaBusy = "false";
     }
@@ -204,11 +217,11 @@ export async function show({ main, parameters: first, signal, status, reportErro
     );
     if (names.length < page?.count)
       items.push(h("li", h("button.quiet", { onclick: () => drawMore().catch(reportError) }, `Show ${PAGE} more`)));
-    fill(list, items, current);
+    updateList(list, items, current);
     const summary = page ? count(page.count, "key") : FORBIDDEN;
-    // Screen readers read it aloud.
+    // Update only on change, because screen readers announce every update.
     if (total.textContent !== summary) total.textContent = summary;
-    if (names.length) showAgain?.();
+    if (names.length) onFirstKey?.();
   }
   async function drawMore() {
     const { length } = names;
@@ -232,7 +245,7 @@ export async function show({ main, parameters: first, signal, status, reportErro
     { signal },
   );
   const readTree = () => {
-    loaded.clear();
+    prefixCache.clear();
     return drawTree();
   };
   const readNames = () => drawNames([], names.length);
@@ -242,11 +255,11 @@ export async function show({ main, parameters: first, signal, status, reportErro
   // Reads a list again when the store has changed.
   function autoRefresh(element, read) {
     let { revision } = status;
-    let earliest = 0;
-    // A new search cancels the wait, because it may be much faster than the last one.
+    let nextRefreshAt = 0;
+    // A new search resets the backoff, because it may be much faster than the last one.
     if (element === list)
       search.addEventListener("input", () => {
-        earliest = 0;
+        nextRefreshAt = 0;
       });
     document.addEventListener(
       "status",
@@ -254,13 +267,13 @@ export async function show({ main, parameters: first, signal, status, reportErro
         const begin = performance.now();
         if (
           detail.revision === revision ||
-          begin < earliest ||
+          begin < nextRefreshAt ||
           document.hidden ||
           element.ariaBusy === "true" ||
           !element.checkVisibility()
         )
           return;
-        earliest = Infinity;
+        nextRefreshAt = Infinity;
         try {
           await read();
           ({ revision } = detail);
@@ -268,7 +281,7 @@ export async function show({ main, parameters: first, signal, status, reportErro
           reportError(error);
         }
         const end = performance.now();
-        earliest = end + BACKOFF_FACTOR * (end - begin);
+        nextRefreshAt = end + BACKOFF_FACTOR * (end - begin);
       },
       { signal },
     );
@@ -276,9 +289,9 @@ export async function show({ main, parameters: first, signal, status, reportErro
   autoRefresh(tree, readTree);
   autoRefresh(list, readNames);
 
-  // No key is chosen: shows the changes below this prefix.
+  // Shows a live watch of the prefix while no key is selected.
   function showPrefix(view) {
-    showAgain = names.length ? null : () => showPrefix(view);
+    onFirstKey = names.length ? null : () => showPrefix(view);
     value.replaceChildren(
       ...(names.length
         ? []
@@ -287,10 +300,10 @@ export async function show({ main, parameters: first, signal, status, reportErro
           : firstSteps(isReadOnly).filter(Boolean)),
     );
     if (names.length) watch({ ...view, parameters: new URLSearchParams({ prefix }) }).catch(reportError);
-    else store.changed(prefix, view).then(refresh).catch(reportError);
+    else store.waitForChange(prefix, view).then(refresh).catch(reportError);
   }
 
-  // The user may not read this prefix: lists what their roles allow.
+  // Lists the key ranges that the user can read. Shown when access to the prefix is denied.
   async function showPermissions(view) {
     value.replaceChildren();
     const permissions = await (await import("./users.js")).readableBy(user, view.signal).catch(() => []);
@@ -302,14 +315,14 @@ export async function show({ main, parameters: first, signal, status, reportErro
       );
   }
 
-  async function change(parameters) {
-    chosen.abort();
-    chosen = new AbortController();
-    showAgain = null;
+  async function navigate(parameters) {
+    selection.abort();
+    selection = new AbortController();
+    onFirstKey = null;
     const view = {
       main: value,
       parameters,
-      signal: AbortSignal.any([signal, chosen.signal]),
+      signal: AbortSignal.any([signal, selection.signal]),
       status,
       reportError,
       isReadOnly,
@@ -324,7 +337,7 @@ export async function show({ main, parameters: first, signal, status, reportErro
     if (newPrefix !== prefix) {
       prefix = newPrefix;
       for (let end = newPrefix.indexOf("/", 1); end > 0; end = newPrefix.indexOf("/", end + 1))
-        opened.add(newPrefix.slice(0, end + 1));
+        expanded.add(newPrefix.slice(0, end + 1));
       search.defaultValue = newPrefix;
       search.value = newPrefix;
       // Not awaited: a large tree loads slowly, and the key can be shown without it.
@@ -332,7 +345,7 @@ export async function show({ main, parameters: first, signal, status, reportErro
       await drawNames();
       view.signal.throwIfAborted();
     }
-    for (const one of list.querySelectorAll("a")) one.ariaCurrent = String(one.id === key);
+    for (const entry of list.querySelectorAll("a")) entry.ariaCurrent = String(entry.id === key);
     if (parameters.has("find")) search.select();
     if (parameters.has("new") && !isReadOnly && !document.querySelector("dialog[open]"))
       create(parameters.get("new")).catch(reportError);
@@ -343,6 +356,6 @@ export async function show({ main, parameters: first, signal, status, reportErro
     if (list.hidden) await showPermissions(view);
     else showPrefix(view);
   }
-  await change(first);
-  return change;
+  await navigate(initialParameters);
+  return navigate;
 }

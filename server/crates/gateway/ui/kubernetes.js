@@ -1,4 +1,4 @@
-// Objects that an API server stores as protobuf. kubernetes.txt has the names of their fields.
+// Decodes objects that kube-apiserver stores as protobuf. kubernetes.txt has the names of their fields.
 
 import { asText, toBase64 } from "./bytes.js";
 
@@ -8,10 +8,10 @@ const FIELD = /^(?:(\d+);)?([^#?!~:*%]*)([#?!~]|:[^*%]+)?(0?)([*%]?)$/;
 // Message name → its field descriptions from kubernetes.txt. On first use they are parsed into fields by number.
 let messages = null;
 
-export const isKubernetes = (bytes) => MAGIC.every((byte, at) => bytes[at] === byte);
+export const isKubernetes = (bytes) => MAGIC.every((byte, offset) => bytes[offset] === byte);
 
 // The compression frame of Kubernetes 1.38 (KEP-6264): its magic bytes, header size and maximum inflated size.
-const FRAME = [0x00, 0x6b, 0x38, 0x73];
+const FRAME_MAGIC = [0x00, 0x6b, 0x38, 0x73];
 const HEADER_BYTES = 9;
 const INFLATED_BYTES_MAX = 1507328;
 const inflated = new WeakMap();
@@ -20,7 +20,7 @@ const inflated = new WeakMap();
 export const content = (bytes) => inflated.get(bytes) ?? bytes;
 
 export async function inflate(bytes) {
-  if (inflated.has(bytes) || !FRAME.every((byte, at) => bytes[at] === byte)) return;
+  if (inflated.has(bytes) || !FRAME_MAGIC.every((byte, offset) => bytes[offset] === byte)) return;
   const body = bytes.subarray(HEADER_BYTES);
   if (bytes[4] === 0) inflated.set(bytes, body);
   if (bytes[4] !== 1) return;
@@ -30,7 +30,7 @@ export async function inflate(bytes) {
   const limit = new TransformStream({
     transform(part, output) {
       length += part.length;
-      if (length > INFLATED_BYTES_MAX) throw new RangeError("it is too large");
+      if (length > INFLATED_BYTES_MAX) throw new RangeError("the inflated value is too large");
       output.enqueue(part);
     },
   });
@@ -60,15 +60,15 @@ function fieldsOf(message) {
   const group = message.slice(0, message.lastIndexOf("."));
   fields = new Map(
     fields.map((word) => {
-      const [, jump, name, type = "", zero, many] = word.match(FIELD);
-      number = Number(jump ?? number + 1);
+      const [, explicitNumber, name, type = "", zero, cardinality] = word.match(FIELD);
+      number = Number(explicitNumber ?? number + 1);
       return [
         number,
         {
           name,
           type: type.startsWith(":") && !type.includes(".") ? `:${group}.${type.slice(1)}` : type,
-          isKept: Boolean(zero),
-          many,
+          keepsZero: Boolean(zero),
+          cardinality,
         },
       ];
     }),
@@ -78,33 +78,33 @@ function fieldsOf(message) {
 }
 
 function* read(bytes) {
-  let at = 0;
-  const number = () => {
+  let offset = 0;
+  const readVarint = () => {
     let value = 0n;
     for (let shift = 0n; shift < 70n; shift += 7n) {
-      const byte = bytes[at];
+      const byte = bytes[offset];
       if (byte === undefined) break;
-      at += 1;
+      offset += 1;
       value |= BigInt(byte & 0x7f) << shift;
       if (byte < 0x80) return value;
     }
     throw new RangeError("truncated varint");
   };
-  while (at < bytes.length) {
-    const tag = Number(number());
-    const kind = tag & 7;
+  while (offset < bytes.length) {
+    const tag = Number(readVarint());
+    const wireType = tag & 7;
     let value = null;
-    if (kind === 0) value = BigInt.asIntN(64, number());
-    else if (kind === 1 || kind === 2 || kind === 5) {
-      const length = kind === 2 ? Number(number()) : kind === 1 ? 8 : 4;
-      if (tag < 8 || length > bytes.length - at) throw new RangeError("a field is too long");
-      value = bytes.subarray(at, (at += length));
+    if (wireType === 0) value = BigInt.asIntN(64, readVarint());
+    else if (wireType === 1 || wireType === 2 || wireType === 5) {
+      const length = wireType === 2 ? Number(readVarint()) : wireType === 1 ? 8 : 4;
+      if (tag < 8 || length > bytes.length - offset) throw new RangeError("a field is too long");
+      value = bytes.subarray(offset, (offset += length));
     } else throw new RangeError("unknown wire type");
     yield [tag >> 3, value];
   }
 }
 
-const all = (bytes) => Object.fromEntries(read(bytes));
+const readFields = (bytes) => Object.fromEntries(read(bytes));
 const toNumber = (value) => (Number.isSafeInteger(Number(value)) ? Number(value) : value);
 
 function toTime({ 1: seconds = 0n, 2: nanos = 0n }, hasMicros) {
@@ -115,20 +115,20 @@ function toTime({ 1: seconds = 0n, 2: nanos = 0n }, hasMicros) {
 const toJson = ({ 1: text }) => (text?.length ? JSON.parse(asText(text)) : undefined);
 
 // Messages that have a special JSON form.
-const SPECIAL = {
-  "meta.v1.Time": (bytes) => (bytes.length ? toTime(all(bytes)) : undefined),
-  "meta.v1.MicroTime": (bytes) => (bytes.length ? toTime(all(bytes), true) : undefined),
-  "resource.Quantity": (bytes) => asText(all(bytes)[1] ?? new Uint8Array()),
+const CUSTOM_DECODERS = {
+  "meta.v1.Time": (bytes) => (bytes.length ? toTime(readFields(bytes)) : undefined),
+  "meta.v1.MicroTime": (bytes) => (bytes.length ? toTime(readFields(bytes), true) : undefined),
+  "resource.Quantity": (bytes) => asText(readFields(bytes)[1] ?? new Uint8Array()),
   "intstr.IntOrString": (bytes) => {
-    const { 1: type, 2: number = 0n, 3: text } = all(bytes);
+    const { 1: type, 2: number = 0n, 3: text } = readFields(bytes);
     return type ? asText(text) : Number(number);
   },
-  "meta.v1.FieldsV1": (bytes) => toJson(all(bytes)),
-  "runtime.RawExtension": (bytes) => toJson(all(bytes)),
+  "meta.v1.FieldsV1": (bytes) => toJson(readFields(bytes)),
+  "runtime.RawExtension": (bytes) => toJson(readFields(bytes)),
 };
 
 function convert(value, type) {
-  if (type.startsWith(":")) return message(value, type.slice(1));
+  if (type.startsWith(":")) return decodeMessage(value, type.slice(1));
   switch (type[0]) {
     case "#":
       return toNumber(value);
@@ -143,58 +143,59 @@ function convert(value, type) {
   }
 }
 
-const isPlain = (text) => text !== null && !/[\p{Cc}\p{Cf}]/u.test(text.replaceAll("\n", ""));
+const isPrintable = (text) => text !== null && !/[\p{Cc}\p{Cf}]/u.test(text.replaceAll("\n", ""));
 
 // Guesses the type of an unknown field: a string, a message, or bytes.
-function guess(value) {
+function decodeUnknown(value) {
   if (!(value instanceof Uint8Array)) return toNumber(value);
   const text = asText(value);
-  if (isPlain(text)) return text;
+  if (isPrintable(text)) return text;
   try {
-    return message(value);
+    return decodeMessage(value);
   } catch {
     return toBase64(value);
   }
 }
 
-function message(bytes, name) {
-  if (SPECIAL[name]) return SPECIAL[name](bytes);
+function decodeMessage(bytes, name) {
+  if (CUSTOM_DECODERS[name]) return CUSTOM_DECODERS[name](bytes);
   const fields = fieldsOf(name);
   const object = {};
   for (const [number, value] of read(bytes)) {
     const field = fields?.get(number);
     if (!field) {
       const known = object[number];
-      object[number] = known === undefined ? guess(value) : [known, guess(value)].flat();
-    } else if (field.many === "%") {
-      const { 1: key = new Uint8Array(), 2: entry = new Uint8Array() } = all(value);
+      object[number] = known === undefined ? decodeUnknown(value) : [known, decodeUnknown(value)].flat();
+    } else if (field.cardinality === "%") {
+      const { 1: key = new Uint8Array(), 2: entry = new Uint8Array() } = readFields(value);
       (object[field.name] ??= {})[asText(key)] = convert(entry, field.type);
-    } else if (field.many === "*") {
+    } else if (field.cardinality === "*") {
       (object[field.name] ??= []).push(convert(value, field.type));
     } else if (field.name === "^") {
       Object.assign(object, convert(value, field.type));
     } else {
       const converted = convert(value, field.type);
       // As in JSON, empty strings and most zeros are omitted.
-      if (converted || field.isKept || (converted === 0 && field.type.startsWith(":"))) object[field.name] = converted;
+      if (converted || field.keepsZero || (converted === 0 && field.type.startsWith(":")))
+        object[field.name] = converted;
     }
   }
   return object;
 }
 
-// Returns the object as an API server writes it in JSON. Null: the value is not such an object.
+// Returns the object in kube-apiserver's JSON form, or null if the value cannot be decoded.
 export function toObject(bytes) {
   try {
-    const { 1: type, 2: fields } = all(bytes.subarray(MAGIC.length));
-    const { 1: version, 2: kind } = all(type);
-    const [apiVersion, name] = [asText(version), asText(kind)];
-    const [group, level] = apiVersion.includes("/") ? apiVersion.split("/") : ["core", apiVersion];
+    const { 1: type, 2: fields } = readFields(bytes.subarray(MAGIC.length));
+    const { 1: rawVersion, 2: kind } = readFields(type);
+    const [apiVersion, name] = [asText(rawVersion), asText(kind)];
+    const [group, version] = apiVersion.includes("/") ? apiVersion.split("/") : ["core", apiVersion];
     const short = group.split(".")[0];
     // Other versions of a group have nearly the same fields.
-    const found = messages.has(`${short}.${level}.${name}`)
-      ? `${short}.${level}.${name}`
-      : [...messages.keys()].find((one) => one.startsWith(`${short}.`) && one.endsWith(`.${name}`));
-    return { apiVersion, kind: name, ...message(fields, found) };
+    const messageName = messages.has(`${short}.${version}.${name}`)
+      ? `${short}.${version}.${name}`
+      : [...messages.keys()].find((key) => key.startsWith(`${short}.`) && key.endsWith(`.${name}`));
+    return { apiVersion, kind: name, ...decodeMessage(fields, messageName) };
   } catch {
     return null;
   }

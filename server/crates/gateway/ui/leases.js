@@ -9,7 +9,7 @@ const KEYS_SHOWN = 3;
 const LEASES_MAX = 100;
 const INTERVAL_MILLISECONDS = 5000;
 
-async function read(signal) {
+async function loadLeases(signal) {
   const { leases = [] } = await call("lease/leases", {}, signal);
   const responses = await Promise.all(
     leases.slice(0, LEASES_MAX).map(({ ID }) => call("lease/timetolive", { ID, keys: true }, signal)),
@@ -18,7 +18,7 @@ async function read(signal) {
     .filter(({ TTL = 0 }) => TTL > 0)
     .map(({ ID, TTL, grantedTTL, keys = [] }) => ({
       id: ID,
-      left: Number(TTL),
+      ttl: Number(TTL),
       granted: Number(grantedTTL),
       keys: keys.map((key) => text(fromBase64(key))),
     }));
@@ -40,7 +40,7 @@ export async function show({ main, signal, reportError, isReadOnly }) {
       return;
     await render();
   }
-  const row = ({ id, left, granted, keys }) => [
+  const row = ({ id, ttl, granted, keys }) => [
     keys.length
       ? h(
           "ul",
@@ -49,13 +49,13 @@ export async function show({ main, signal, reportError, isReadOnly }) {
         )
       : h("span.soft", "no keys"),
     // Clients renew a lease well before it expires. With less than a third left, the client is probably gone.
-    [bar(left, granted, left < granted / 3), `${duration(left)} of ${duration(granted)}`],
+    [bar(ttl, granted, ttl < granted / 3), `${duration(ttl)} of ${duration(granted)}`],
     h("code", BigInt(id).toString(16)),
     !isReadOnly &&
       h("button.quiet", { id: `lease ${id}`, onclick: () => revoke(id, keys).catch(reportError) }, "Revoke"),
   ];
   async function render() {
-    const result = await read(signal).catch((error) => {
+    const result = await loadLeases(signal).catch((error) => {
       if (error.status !== 403) throw error;
     });
     if (!result) {

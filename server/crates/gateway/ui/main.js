@@ -4,7 +4,7 @@ import { logIn, logOut } from "./api.js";
 import { openDialog, h, table } from "./elements.js";
 import { update } from "./recent.js";
 
-// Each file exports `show(view)`. It may return a function that takes new parameters for the same view.
+// Each file exports `show(view)`. It may return a callback that is invoked when only the URL parameters change.
 const VIEWS = {
   overview: ["Overview", () => import("./overview.js")],
   keys: ["Keys", () => import("./keys.js")],
@@ -19,7 +19,7 @@ const ALARMS = { NOSPACE: "store full", CORRUPT: "data differs" };
 const INTERVALS_MILLISECONDS = { overview: 1000, others: 5000, hidden: 30000 };
 
 const main = document.querySelector("main");
-const problem = document.querySelector("#problem");
+const errorBanner = document.querySelector("#problem");
 const notice = document.querySelector("#notice");
 const session = document.querySelector("#session");
 const settings = fetch("settings.json").then((response) => response.json());
@@ -27,19 +27,18 @@ let current = { controller: new AbortController() };
 let latest = null;
 let timer = 0;
 let user = "";
-// The user that was logged in last.
-let owner = "";
+let previousUser = "";
 // Whether the user closed the login dialog. It opens again with the next view.
-let isDeclined = false;
+let isLoginDismissed = false;
 
 function reportError(error) {
   if (error?.name === "AbortError") return;
-  if (error?.needsLogin && !isDeclined) {
+  if (error?.needsLogin && !isLoginDismissed) {
     promptLogin(user && "Your session has expired.");
     return;
   }
-  problem.hidden = !error;
-  problem.textContent = error?.needsLogin ? "Log in to see this view." : (error?.message ?? "");
+  errorBanner.hidden = !error;
+  errorBanner.textContent = error?.needsLogin ? "Log in to see this view." : (error?.message ?? "");
 }
 
 async function promptLogin(reason = "") {
@@ -69,17 +68,17 @@ async function promptLogin(reason = "") {
     false,
     ({ name, password }) => logIn(name, password),
   );
-  isDeclined = !input;
-  if (isDeclined) {
+  isLoginDismissed = !input;
+  if (isLoginDismissed) {
     if (current.name !== "overview") reportError({ needsLogin: true });
     return;
   }
-  // The next user must not find text that another one has typed.
-  if (owner && owner !== input.name) {
+  // Discard the previous user's unsaved input.
+  if (previousUser && previousUser !== input.name) {
     for (const dialog of document.querySelectorAll("dialog")) dialog.close();
-    document.dispatchEvent(new Event("forget"));
+    document.dispatchEvent(new Event("userchange"));
   }
-  owner = user = input.name;
+  previousUser = user = input.name;
   session.textContent = `Log out ${user}`;
   reportError();
   reopen();
@@ -91,7 +90,7 @@ function reopen() {
   poll();
 }
 
-// Returns why a view cannot be shown now. Its requests would only time out.
+// Returns an explanation if the view's requests would time out, and otherwise an empty string.
 function unavailableReason(name) {
   if (name === "overview" || name === "maintenance") return "";
   if (!latest.isReady) return "This member serves no clients until it has caught up.";
@@ -105,9 +104,9 @@ async function open() {
   const name = Object.hasOwn(VIEWS, path) ? path : "overview";
   const parameters = new URLSearchParams(query);
   if (current.name === name) {
-    const change = await current.change?.catch(() => null);
-    if (change) {
-      await change(parameters);
+    const navigate = await current.navigate?.catch(() => null);
+    if (navigate) {
+      await navigate(parameters);
       return;
     }
   }
@@ -126,11 +125,11 @@ async function open() {
   main.className = name;
   main.focus();
   if (unavailableReason(name)) {
-    current.isWaiting = true;
+    current.needsRetry = true;
     main.append(h("h1", unavailableReason(name)), h("p", h("a", { href: "#/overview" }, "See what to do")));
     return;
   }
-  current.change = show({
+  current.navigate = show({
     main,
     parameters,
     signal,
@@ -142,19 +141,19 @@ async function open() {
     },
   });
   const opened = current;
-  await current.change.catch((error) => {
-    opened.isWaiting = error.isIndeterminate;
+  await current.navigate.catch((error) => {
+    opened.needsRetry = error.isIndeterminate;
     throw error;
   });
 }
 
 function openSafely() {
-  isDeclined = false;
+  isLoginDismissed = false;
   reportError();
   return open().catch(reportError);
 }
 
-// A ring with one arc for each member, the leader's is the widest. It is also the icon of the tab.
+// Draws a ring with one arc per member, with a thicker arc for the leader. Also used as the favicon.
 function ring(members, colours = []) {
   const length = 100 / members.length;
   const gap = members.length > 1 ? 7 : 0;
@@ -181,7 +180,7 @@ function ring(members, colours = []) {
 function clusterName(members) {
   if (latest.is_anonymous) return location.host;
   const [first, ...others] = members.map(({ name }) => name);
-  const end = [...first].findIndex((letter, at) => others.some((name) => name[at] !== letter));
+  const end = [...first].findIndex((char, at) => others.some((name) => name[at] !== char));
   const common = first.slice(0, Math.max(0, end)).replace(/[-_.]?\d*$/, "");
   return common.length > 2 ? common : location.host;
 }
@@ -202,8 +201,8 @@ function render() {
     session.textContent = "Log in";
     session.hidden = false;
   }
-  const lost = members.filter(({ isUp }) => !isUp).length;
-  const damage = members.find(({ damage }) => damage)?.damage;
+  const downCount = members.filter(({ isUp }) => !isUp).length;
+  const corruption = members.find(({ corruption }) => corruption)?.corruption;
   const badge = isUnresponsive
     ? "no response"
     : !hasQuorum
@@ -212,17 +211,17 @@ function render() {
         ? "starting"
         : alarms.length
           ? ALARMS[alarms[0].type]
-          : damage
-            ? `storage ${damage.state}`
-            : lost
-              ? `${lost} down`
+          : corruption
+            ? `storage ${corruption.state}`
+            : downCount
+              ? `${downCount} down`
               : "";
   const name = clusterName(members);
   document.title = [badge, VIEWS[current.name][0], name].filter(Boolean).join(" · ");
   const image = new XMLSerializer().serializeToString(
     ring(members, [
       "#e5484d",
-      hasQuorum && isReady && !alarms.length && !damage && !isUnresponsive ? "#12a594" : "#e5484d",
+      hasQuorum && isReady && !alarms.length && !corruption && !isUnresponsive ? "#12a594" : "#e5484d",
     ]),
   );
   const address = `data:image/svg+xml,${encodeURIComponent(image)}`;
@@ -235,21 +234,21 @@ function render() {
 
 async function poll() {
   clearTimeout(timer);
-  const before = latest;
+  const previous = latest;
   try {
     latest = await update();
-    if (before?.isUnresponsive) reportError();
+    if (previous?.isUnresponsive) reportError();
   } catch (error) {
-    // The Overview explains it.
+    // The Overview has its own message for an unresponsive member.
     if (error.needsLogin || !latest || current.name !== "overview") reportError(error);
-    // The next request is anonymous.
+    // Drop the invalid token, so that polling continues anonymously.
     if (error.needsLogin) logOut();
     else latest &&= { ...latest, isUnresponsive: true };
   }
-  if (latest && !before) {
+  if (latest && !previous) {
     await openSafely();
     performance.mark("first view");
-  } else if (latest && current.isWaiting && !latest.isUnresponsive && !unavailableReason(current.name)) {
+  } else if (latest && current.needsRetry && !latest.isUnresponsive && !unavailableReason(current.name)) {
     current.name = null;
     openSafely();
   } else if (latest && current.name) {
@@ -299,15 +298,15 @@ const ACTIONS = {
     ]),
   ),
 };
-let before = "";
+let chordPrefix = "";
 document.addEventListener(
   "keydown",
   (event) => {
     const { key, target } = event;
     if (key === "Escape") target.blur();
     if (event.ctrlKey || event.metaKey || event.altKey || target.closest("input, textarea, select, dialog")) return;
-    const action = ACTIONS[before + key] ?? ACTIONS[key];
-    before = key === "g" ? "g" : "";
+    const action = ACTIONS[chordPrefix + key] ?? ACTIONS[key];
+    chordPrefix = key === "g" ? "g" : "";
     if (!action) return;
     event.preventDefault();
     event.stopImmediatePropagation();
@@ -323,7 +322,7 @@ session.addEventListener("click", () => {
     promptLogin();
     return;
   }
-  // The next user must not find text that this one has not saved.
+  // Log out by reloading, which discards the token and any unsaved input.
   location.reload();
 });
 document
@@ -332,11 +331,11 @@ document
 window.addEventListener("hashchange", () => {
   // Closes the previous view's dialogs, except the login and those with a text being edited.
   for (const dialog of document.querySelectorAll(`dialog:not(${LOGIN}):not(:has(textarea))`)) dialog.close();
-  const wasDeclined = isDeclined;
-  isDeclined = false;
+  const wasLoginDismissed = isLoginDismissed;
+  isLoginDismissed = false;
   if (latest) openSafely();
   // The Overview must not wait for the previous view's longer interval.
-  if (wasDeclined || (latest && location.hash === "#/overview")) poll();
+  if (wasLoginDismissed || (latest && location.hash === "#/overview")) poll();
 });
 document.addEventListener("visibilitychange", () => {
   if (!document.hidden && latest) poll();

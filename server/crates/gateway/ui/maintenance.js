@@ -1,4 +1,4 @@
-// Maintenance actions. Before it starts, each shows what it does, how long it takes and how it affects clients.
+// Maintenance actions. A confirmation dialog shows each action's purpose, duration and impact on clients.
 
 import { call, stream } from "./api.js";
 import { fromBase64 } from "./bytes.js";
@@ -10,7 +10,7 @@ import { revisionBefore } from "./recent.js";
 const SNAPSHOT_BYTES_PER_SECOND = 200 * 2 ** 20;
 const RETENTION_SECONDS = { "the last 15 minutes": 885, "the last 5 minutes": 300, "only current values": 0 };
 const ALL = "all, one at a time";
-const number = (id) => BigInt(`0x${id}`).toString();
+const decimalId = (id) => BigInt(`0x${id}`).toString();
 
 async function download(report, signal) {
   const parts = [];
@@ -20,9 +20,9 @@ async function download(report, signal) {
     bytes += parts.at(-1).length;
     report(`Download a snapshot: ${size(bytes)} …`);
   }
-  const address = URL.createObjectURL(new Blob(parts, { type: "application/octet-stream" }));
-  h("a", { href: address, download: "snapshot.db" }).click();
-  URL.revokeObjectURL(address);
+  const url = URL.createObjectURL(new Blob(parts, { type: "application/octet-stream" }));
+  h("a", { href: url, download: "snapshot.db" }).click();
+  URL.revokeObjectURL(url);
 }
 
 export async function show({ main, parameters, signal, reportError, status, isReadOnly }) {
@@ -44,11 +44,11 @@ export async function show({ main, parameters, signal, reportError, status, isRe
   // Returns the actions that apply to this cluster now. `run` receives the choices from the dialog.
   function tasks() {
     const { members, alarms } = status;
-    const [lost, up] = [false, true].map((isUp) => members.filter((member) => member.isUp === isUp));
+    const [down, up] = [false, true].map((isUp) => members.filter((member) => member.isUp === isUp));
     const local = members.find(({ id }) => id === status.member);
     const leader = up.find(({ role }) => role === "leader");
     const others = up.filter((member) => member !== leader && member.isVoter);
-    const choice = (label, name, options) =>
+    const dropdown = (label, name, options) =>
       h(
         "label",
         label,
@@ -70,7 +70,7 @@ export async function show({ main, parameters, signal, reportError, status, isRe
         field: steps([
           [
             "Check each of the other members. If one of them accepts writes, stop here and fix the network.",
-            ...memberLinks(lost),
+            ...memberLinks(down),
           ],
           ["Stop all other members, and make sure that they cannot start again."],
           ["Restart the member with the highest revision once with", command("--force-new-cluster")],
@@ -97,9 +97,9 @@ export async function show({ main, parameters, signal, reportError, status, isRe
               estimate: "a few minutes",
               effect: "Old revisions cannot be read",
               action: "Compact",
-              field: choice("Keep", "retention", retention),
+              field: dropdown("Keep", "retention", retention),
               run: async ({ retention: period }) => {
-                // The last sample is a few seconds old.
+                // To keep only current values, fetch the revision: the last polled one is a few seconds old.
                 const revision = RETENTION_SECONDS[period]
                   ? String(revisionBefore(RETENTION_SECONDS[period]))
                   : (await call("maintenance/status")).header.revision;
@@ -116,7 +116,7 @@ export async function show({ main, parameters, signal, reportError, status, isRe
               run: () =>
                 Promise.all(
                   alarms.map(({ type, member }) =>
-                    call("maintenance/alarm", { action: "DEACTIVATE", alarm: type, memberID: number(member) }),
+                    call("maintenance/alarm", { action: "DEACTIVATE", alarm: type, memberID: decimalId(member) }),
                   ),
                 ),
             },
@@ -127,7 +127,7 @@ export async function show({ main, parameters, signal, reportError, status, isRe
               estimate: "a few minutes",
               effect: "Responses are slightly slower",
               action: "Defragment",
-              field: choice("Member", "member", [
+              field: dropdown("Member", "member", [
                 local,
                 ...up.filter((member) => member !== local),
                 ...(up.length > 1 ? [ALL] : []),
@@ -135,7 +135,7 @@ export async function show({ main, parameters, signal, reportError, status, isRe
               run: async ({ member: chosen }) => {
                 for (const { id, name } of up.filter((member) => chosen === ALL || member.id === chosen)) {
                   report(`Defragment ${name} …`);
-                  await call("maintenance/defragment", { member: number(id) });
+                  await call("maintenance/defragment", { member: decimalId(id) });
                 }
               },
             },
@@ -143,13 +143,16 @@ export async function show({ main, parameters, signal, reportError, status, isRe
               leader && {
                 id: "leader",
                 title: "Transfer leadership",
-                text: `Makes another member the leader instead of ${leader.name}. Do this before you stop it.`,
+                text: `Makes another member the leader instead of ${leader.name}. Do this before stopping the leader.`,
                 estimate: "less than a second",
                 effect: "Writes pause briefly",
                 action: "Transfer",
-                field: choice("New leader", "target", others),
+                field: dropdown("New leader", "target", others),
                 run: ({ target }) =>
-                  call("maintenance/transfer-leadership", { member: number(leader.id), targetID: number(target) }),
+                  call("maintenance/transfer-leadership", {
+                    member: decimalId(leader.id),
+                    targetID: decimalId(target),
+                  }),
               },
             leader &&
               members.length > 1 && {
@@ -160,8 +163,8 @@ export async function show({ main, parameters, signal, reportError, status, isRe
                 effect: "Its clients fail over",
                 action: "Remove",
                 isDangerous: true,
-                field: choice("Member", "member", lost.length ? lost : [{ id: "", name: "Choose one" }, ...members]),
-                run: ({ member }) => call("cluster/member/remove", { ID: number(member) }),
+                field: dropdown("Member", "member", down.length ? down : [{ id: "", name: "Choose one" }, ...members]),
+                run: ({ member }) => call("cluster/member/remove", { ID: decimalId(member) }),
               },
           ]),
     ].filter(Boolean);

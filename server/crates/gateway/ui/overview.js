@@ -17,7 +17,7 @@ import {
   table,
   time,
 } from "./elements.js";
-import { LEFT, begin, plot } from "./plot.js";
+import { LEFT, firstSampleIndex, plot } from "./plot.js";
 
 const EVENTS_SHOWN = 5;
 const names = (members) => new Intl.ListFormat("en").format(members.map(({ name }) => name));
@@ -28,7 +28,7 @@ function restartStep({ name, host }) {
   const [, pod, namespace] = host?.match(/^([^.]+)\.[^.]+\.([^.]+)\.svc/) ?? [];
   return pod
     ? [
-        `If ${name} is down, the operator restarts it. To find out why it does not:`,
+        `If ${name} is down, the operator restarts it. If it stays down, inspect its Pod:`,
         command(`kubectl describe pod ${pod} -n ${namespace}`),
       ]
     : [`If ${name} is down, restart it${host ? ` on ${host}` : ""}. It catches up automatically.`];
@@ -69,34 +69,34 @@ const RULES = [
         ],
       ],
     ],
-  ({ lost, hasQuorum, isReady }) =>
+  ({ down, hasQuorum, isReady }) =>
     !hasQuorum && [
       "bad",
       "This member cannot reach a quorum.",
-      `It gets no response from ${names(lost)}, so it serves ${isReady ? "only serializable reads, which may be stale" : "no clients yet"}. The other members may still be serving.`,
+      `It gets no response from ${names(down)}, so it serves ${isReady ? "only serializable reads, which may be stale" : "no clients yet"}. The other members may still be serving.`,
       [
-        ["First open the web UI of the other members.", ...memberLinks(lost)],
+        ["First open the web UI of the other members.", ...memberLinks(down)],
         [
           "If they are serving, this member is cut off: fix the network. Do not force a new cluster, which would cause a split brain.",
         ],
-        restartStep(lost[0]),
+        restartStep(down[0]),
         ["Only if you have confirmed that a quorum is permanently lost:", taskLink("recover", "Disaster recovery")],
       ],
     ],
   ...[
     ["bad", "corrupt"],
     ["warn", "being repaired"],
-  ].map(([level, state]) => ({ up, spare }) => {
-    const damaged = up.filter(({ damage }) => damage?.state === state);
+  ].map(([level, state]) => ({ up, tolerance }) => {
+    const corrupt = up.filter(({ corruption }) => corruption?.state === state);
     return (
-      damaged.length > 0 && [
+      corrupt.length > 0 && [
         level,
-        `The storage of ${names(damaged)} is ${state}.`,
-        spare < 0
+        `The storage of ${names(corrupt)} is ${state}.`,
+        tolerance < 0
           ? "Too few members are intact, so requests may fail. Damaged data is not served."
           : "The other members are serving all clients. Do not stop or remove any of them.",
         [
-          ...damaged.map(({ name, damage }) => [`${name}: ${damage.detail}`]),
+          ...corrupt.map(({ name, corruption }) => [`${name}: ${corruption.detail}`]),
           ["Look for the cause in the kernel log and the disk's SMART data."],
         ],
       ]
@@ -151,20 +151,20 @@ const RULES = [
       `Clients of this cluster can neither write nor read current data: ${stall}`,
       [["Check the source cluster.", command("metastorectl mirror status")]],
     ],
-  ({ stopped, spare }) =>
+  ({ stopped, tolerance }) =>
     stopped.length > 0 && [
       "warn",
       `${names(stopped)} stopped responding at ${time(stopped[0].lastSeen, false)}.`,
-      `A quorum is still available. ${spare > 0 ? `The cluster tolerates ${count(spare, "more failure")}.` : "If one more fails, writes stop."}`,
+      `A quorum is still available. ${tolerance > 0 ? `The cluster tolerates ${count(tolerance, "more failure")}.` : "If one more fails, writes stop."}`,
       [
         restartStep(stopped[0]),
         ["If its disk or machine is lost, replace the member.", taskLink("remove", "Remove it")],
       ],
     ],
-  ({ added }) =>
-    added.length > 0 && [
+  ({ unstarted }) =>
+    unstarted.length > 0 && [
       "warn",
-      `The new member on ${added[0].host} has not started yet.`,
+      `The new member on ${unstarted[0].host} has not started yet.`,
       "A quorum is still available.",
       [
         ["Start it with --initial-cluster-state=existing."],
@@ -226,14 +226,14 @@ const hasRoom = ({ free, disk, quota }) => free === null || free > disk * 0.1 ||
 // Returns how many more voters may fail before writes stop.
 function toleratedFailures(members) {
   const voters = members.filter(({ isVoter }) => isVoter);
-  return Math.ceil(voters.length / 2) - 1 - voters.filter(({ isUp, damage }) => !isUp || damage).length;
+  return Math.ceil(voters.length / 2) - 1 - voters.filter(({ isUp, corruption }) => !isUp || corruption).length;
 }
 
 // Returns the rules that apply, the worst first.
 export function problems(status) {
   const { members, hasQuorum, isUnresponsive } = status;
-  const [lost, up] = [false, true].map((isUp) => members.filter((member) => member.isUp === isUp));
-  const [added, stopped] = [false, true].map((isStarted) => lost.filter((member) => member.isStarted === isStarted));
+  const [down, up] = [false, true].map((isUp) => members.filter((member) => member.isUp === isUp));
+  const [unstarted, stopped] = [false, true].map((isStarted) => down.filter((peer) => peer.isStarted === isStarted));
   const local = up.find(({ id }) => id === status.member);
   const { size: used, quota } = local;
   const isOutOfSpace = status.alarms.some(({ type }) => type === "NOSPACE");
@@ -241,12 +241,12 @@ export function problems(status) {
   return RULES.map((rule) =>
     rule({
       ...status,
-      lost,
-      added,
+      down,
+      unstarted,
       stopped,
       up,
       local,
-      spare: toleratedFailures(members),
+      tolerance: toleratedFailures(members),
       used,
       quota,
       fullDisks,
@@ -257,7 +257,7 @@ export function problems(status) {
     .slice(0, hasQuorum && status.has_joined && !isUnresponsive ? 3 : 1);
 }
 
-function verdict(status, isReadOnly) {
+function healthSummary(status, isReadOnly) {
   const { members, mirroring, revisionsBehind } = status;
   const active = problems(status);
   if (!active.length && status.keys === 0 && !status.is_anonymous) return [icon("well"), firstSteps(isReadOnly)];
@@ -290,7 +290,7 @@ const PLOTS = [
   {
     title: "Latency (p99)",
     hint: "99th percentile of the request latency",
-    read: (row) => row.slow,
+    read: (row) => row.p99,
     text: duration,
     isLogarithmic: true,
   },
@@ -305,42 +305,42 @@ const PLOTS = [
   { title: "Watchers", hint: "Open watches", read: (row) => row.watchers, text: number, isSum: true },
 ];
 
-const known = (value, text) => (value === null ? "–" : text(value));
-const memberRow = ({ id, name, address, isLocal, isUp, isStarted, isStarting, role, damage, uptime, ...now }) => [
+const orDash = (value, text) => (value === null ? "–" : text(value));
+const memberRow = ({ id, name, address, isLocal, isUp, isStarted, isStarting, role, corruption, uptime, ...row }) => [
   [
     h("span.swatch"),
     h("strong", name),
     " ",
-    damage
-      ? h("span.bad", `${role}, ${damage.state}`)
+    corruption
+      ? h("span.bad", `${role}, ${corruption.state}`)
       : isUp
         ? h("span.soft", role, isStarting && ", starting")
         : h("span.bad", isStarted ? "no response" : "not started yet"),
     isLocal && h("span.soft", " (this member)"),
     facts([address, name !== id && `ID ${id}`]),
   ],
-  now.size === null
+  row.size === null
     ? "–"
-    : now.quota
-      ? [bar(now.size, now.quota, now.size > now.quota * 0.9), `${size(now.size)} of ${size(now.quota)}`]
-      : size(now.size),
-  known(now.behind, number),
-  known(now.sync, duration),
-  known(now.slow, duration),
-  known(now.cpu, (cores) => `${number(cores * 100)} %`),
-  known(now.memory, size),
-  known(now.version, String),
-  known(uptime, (seconds) => duration(Math.max(1, seconds))),
+    : row.quota
+      ? [bar(row.size, row.quota, row.size > row.quota * 0.9), `${size(row.size)} of ${size(row.quota)}`]
+      : size(row.size),
+  orDash(row.behind, number),
+  orDash(row.sync, duration),
+  orDash(row.p99, duration),
+  orDash(row.cpu, (cores) => `${number(cores * 100)} %`),
+  orDash(row.memory, size),
+  orDash(row.version, String),
+  orDash(uptime, (seconds) => duration(Math.max(1, seconds))),
 ];
 const HALF_A_DAY_MILLISECONDS = 43200000;
-const moment = (at) => (Date.now() - at < HALF_A_DAY_MILLISECONDS ? time(at, false) : date(at));
+const eventTime = (at) => (Date.now() - at < HALF_A_DAY_MILLISECONDS ? time(at, false) : date(at));
 
 export async function show({ main, signal, status, isReadOnly }) {
   let at = null;
   // The highlighted member: the hovered one, or the leader by default.
-  let chosen = null;
+  let selectedId = null;
   const plots = PLOTS.map(plot);
-  const [top, members, span, events, end] = [
+  const [summary, members, title, events, footer] = [
     h("section.verdict", { "aria-live": "polite" }),
     h("section"),
     h("h2"),
@@ -363,18 +363,18 @@ export async function show({ main, signal, status, isReadOnly }) {
   let focus = 0;
   function draw() {
     width = plots[0].element.clientWidth;
-    const first = begin(status);
+    const first = firstSampleIndex(status);
     const times = status.times.slice(first);
     const minutes = Math.round((times.at(-1) - times[0]) / 60000);
     const leader = status.members.findIndex(({ role }) => role === "leader");
     focus = Math.max(
       0,
-      status.members.findIndex(({ id }) => id === chosen),
-      chosen ? 0 : leader,
+      status.members.findIndex(({ id }) => id === selectedId),
+      selectedId ? 0 : leader,
     );
-    span.textContent = at !== null ? `At ${time(times[at])}` : minutes > 1 ? `Last ${minutes} minutes` : "Last minute";
-    for (const [index, one] of plots.entries())
-      one.draw({
+    title.textContent = at !== null ? `At ${time(times[at])}` : minutes > 1 ? `Last ${minutes} minutes` : "Last minute";
+    for (const [index, chart] of plots.entries())
+      chart.draw({
         ...status,
         width,
         first,
@@ -392,44 +392,44 @@ export async function show({ main, signal, status, isReadOnly }) {
     if (members.childElementCount) patch(members.querySelector("tbody"), rows);
     else members.append(next);
   }
-  const last = () => status.times.length - 1 - begin(status);
-  const move = (index) => {
+  const last = () => status.times.length - 1 - firstSampleIndex(status);
+  const moveCursor = (index) => {
     at = index === null ? null : Math.max(0, Math.min(last(), Math.round(index)));
     draw();
   };
   grid.addEventListener("pointermove", ({ target, clientX }) => {
     const box = target.closest("figure svg")?.getBoundingClientRect();
-    move(box ? ((clientX - box.left - LEFT) / (box.width - LEFT)) * last() : null);
+    moveCursor(box ? ((clientX - box.left - LEFT) / (box.width - LEFT)) * last() : null);
   });
-  for (const name of ["pointerleave", "blur"]) grid.addEventListener(name, () => move(null));
+  for (const name of ["pointerleave", "blur"]) grid.addEventListener(name, () => moveCursor(null));
   grid.addEventListener("keydown", (event) => {
     const { key } = event;
-    if (/^Arrow(Left|Right)$/.test(key)) move((at ?? last()) + (key === "ArrowLeft" ? -1 : 1));
+    if (/^Arrow(Left|Right)$/.test(key)) moveCursor((at ?? last()) + (key === "ArrowLeft" ? -1 : 1));
     const member = status.members[focus + { ArrowUp: -1, ArrowDown: 1 }[key]];
     if (!member) return;
     event.preventDefault();
-    chosen = member.id;
+    selectedId = member.id;
     draw();
   });
   members.addEventListener("pointerover", ({ target }) => {
     const row = target.closest("tbody tr");
     if (row) {
-      chosen = status.members[row.rowIndex - 1].id;
+      selectedId = status.members[row.rowIndex - 1].id;
       draw();
     }
   });
 
   function render() {
-    const next = h("div", verdict(status, isReadOnly));
-    // Only when it differs: screen readers read it aloud.
-    if (top.textContent !== next.textContent) top.replaceChildren(...next.childNodes);
+    const next = h("div", healthSummary(status, isReadOnly));
+    // Update only on change, because screen readers announce every update.
+    if (summary.textContent !== next.textContent) summary.replaceChildren(...next.childNodes);
     patch(
       events,
       status.events
         .slice(0, EVENTS_SHOWN)
-        .map((event) => h("li", h("time", moment(event.at)), h(`span.${event.level}`, event.text))),
+        .map((event) => h("li", h("time", eventTime(event.at)), h(`span.${event.level}`, event.text))),
     );
-    end.replaceChildren(
+    footer.replaceChildren(
       facts([
         status.keys !== null && count(status.keys, "key"),
         `revision ${number(status.revision)}`,
@@ -442,7 +442,7 @@ export async function show({ main, signal, status, isReadOnly }) {
     );
     draw();
   }
-  main.append(top, members, span, grid, end);
+  main.append(summary, members, title, grid, footer);
   render();
   const resized = new ResizeObserver(() => {
     if (plots[0].element.clientWidth !== width) draw();

@@ -2,13 +2,13 @@
 
 import { read } from "./api.js";
 
-const SECONDS = 900;
+const WINDOW_SECONDS = 900;
 // Time between two measurements of a member.
 const STEP_SECONDS = 5;
-const POINTS = SECONDS / STEP_SECONDS + 1;
+const POINTS = WINDOW_SECONDS / STEP_SECONDS + 1;
 // Equal events within this time are shown once, because several members report the same event.
 const SAME_EVENT_SECONDS = 30;
-// Number of recent measurements that must all be high for a problem to count as lasting.
+// Number of recent measurements that must all be high for a problem to count as sustained.
 const SUSTAINED_POINTS = 6;
 const LEVELS = { info: "info", warn: "warn", error: "bad" };
 
@@ -22,10 +22,10 @@ let wasAnonymous = false;
 // Whether linearizable reads could succeed at the last update.
 export let isAvailable = true;
 
-const toRow = ([, requests, median, slow, sync, size, watchers, cpu, revision]) => ({
+const toRow = ([, requests, median, p99, sync, size, watchers, cpu, revision]) => ({
   requests,
   median,
-  slow,
+  p99,
   sync,
   size,
   watchers,
@@ -51,19 +51,19 @@ function series(id, measurements, now) {
   return rows;
 }
 
-// Returns when the store reached this revision, to within five seconds. Undefined: before the first measurement.
+// Returns when the store reached this revision, to within five seconds, or undefined if that predates all samples.
 export function timeOf(revision) {
-  let isOld = false;
+  let predatesSamples = false;
   for (const measurements of samples.values()) {
     const all = [...measurements.values()].sort(([a], [b]) => a - b);
     const at = all.findIndex((measurement) => measurement.at(-1) >= revision);
     if (at > 0) return all[at][0] * 1000;
-    isOld ||= at === 0;
+    predatesSamples ||= at === 0;
   }
-  return isOld ? undefined : Date.now();
+  return predatesSamples ? undefined : Date.now();
 }
 
-// Returns the newest revision that is at least this old. 0: the measurements do not reach that far back.
+// Returns the newest revision that is at least this old, or 0 if the samples do not reach that far back.
 export function revisionBefore(seconds) {
   // The clocks of the members may differ.
   return Math.max(
@@ -77,20 +77,20 @@ export function revisionBefore(seconds) {
   );
 }
 
-// Returns the lowest of the last values, so that a single spike is ignored. 0: there are too few.
-function sustained(rows, part) {
+// Returns the minimum of a metric's recent samples, which ignores spikes. Returns 0 if there are too few samples.
+function sustained(rows, metric) {
   const values = rows
     .slice(-SUSTAINED_POINTS)
-    .map((row) => row[part])
+    .map((row) => row[metric])
     .filter((value) => value !== null);
   return values.length > SUSTAINED_POINTS / 2 ? Math.min(...values) : 0;
 }
 
 // Merges the members' events, and replaces member ids with names.
-function collect(members, offsets) {
+function mergeEvents(members, clockOffsets) {
   for (const { id, recent } of members) {
     for (const event of recent?.events ?? [])
-      events.set(`${id} ${event.time} ${event.text}`, { ...event, time: event.time + offsets.get(id) });
+      events.set(`${id} ${event.time} ${event.text}`, { ...event, time: event.time + clockOffsets.get(id) });
   }
   const all = [...events.values()].sort((a, b) => b.time - a.time);
   const isFirst = (event, at) =>
@@ -105,43 +105,43 @@ function collect(members, offsets) {
 }
 
 // Splits an entry of Status.errors: see proto/src/storage_status.rs.
-function damageOf(problem) {
+function parseCorruption(problem) {
   const [, state, detail] = problem?.match(/^metastore: storage is (corrupt|being repaired): (.*)/s) ?? [];
   return state && { state, detail };
 }
 
-// So that member-10 comes after member-9, and a member without a name last.
-const inOrder = ({ name }) => (name || "~").replace(/\d+/g, (digits) => digits.padStart(9, "0"));
+// Natural sort order: member-10 follows member-9. Unnamed members come last.
+const sortKey = ({ name }) => (name || "~").replace(/\d+/g, (digits) => digits.padStart(9, "0"));
 
 export async function update() {
   // The first request fetches all measurements, later ones only the new ones.
   const seconds = Math.ceil((performance.now() - lastPolled) / 1000) + 2 * STEP_SECONDS;
   const response = await read(
-    seconds < SECONDS ? `recent.json?seconds=${seconds}` : "recent.json",
+    seconds < WINDOW_SECONDS ? `recent.json?seconds=${seconds}` : "recent.json",
     AbortSignal.timeout(TIMEOUT_MILLISECONDS),
   );
   // After a login, the next request fetches the other members' earlier samples, too.
   lastPolled = wasAnonymous && !response.is_anonymous ? -Infinity : performance.now();
   wasAnonymous = response.is_anonymous;
-  const members = response.members.sort((a, b) => (inOrder(a) < inOrder(b) ? -1 : 1));
-  const now = members.find(({ id }) => id === response.member).recent;
+  const members = response.members.sort((a, b) => (sortKey(a) < sortKey(b) ? -1 : 1));
+  const local = members.find(({ id }) => id === response.member).recent;
   // The clocks of the members may differ.
-  const offsets = new Map(members.map(({ id, recent }) => [id, now.time - (recent?.time ?? now.time)]));
-  const rows = members.map(({ id, recent }) => series(id, recent?.measurements ?? [], recent?.time ?? now.time));
+  const clockOffsets = new Map(members.map(({ id, recent }) => [id, local.time - (recent?.time ?? local.time)]));
+  const rows = members.map(({ id, recent }) => series(id, recent?.measurements ?? [], recent?.time ?? local.time));
   const applied = Math.max(...members.map(({ recent }) => recent?.applied_index ?? 0));
   const voters = members.filter((member) => !member.is_learner);
-  const end = Math.round(now.time / STEP_SECONDS) * STEP_SECONDS * 1000;
+  const end = Math.round(local.time / STEP_SECONDS) * STEP_SECONDS * 1000;
   const hasQuorum = voters.filter((member) => member.silent_for_seconds === null).length > voters.length / 2;
   isAvailable = hasQuorum && response.has_leader;
   return {
     ...response,
     isAvailable,
-    isReady: now.is_ready,
+    isReady: local.is_ready,
     revisionsBehind:
       Math.max(0, ...members.map(({ recent }) => recent?.mirror_source_revision ?? 0)) - response.revision,
-    now: now.time * 1000,
-    term: now.term,
-    version: now.version,
+    now: local.time * 1000,
+    term: local.term,
+    version: local.version,
     hasQuorum,
     alarms: response.alarms.map(({ alarm, member }) => ({
       type: alarm,
@@ -171,7 +171,7 @@ export async function update() {
         isStarted: Boolean(name) || response.is_anonymous,
         isUp: silent === null,
         isVoter: !isLearner,
-        lastSeen: (now.time - silent) * 1000,
+        lastSeen: (local.time - silent) * 1000,
         role:
           id === response.leader
             ? "leader"
@@ -184,21 +184,21 @@ export async function update() {
         version: recent?.version ?? null,
         memory: recent?.resident_bytes ?? null,
         cpu: recent && rows[at].at(-1).cpu,
-        damage: damageOf(recent?.storage_problem),
+        corruption: parseCorruption(recent?.storage_problem),
         size: recent?.bytes_in_use ?? null,
         quota: recent?.quota_bytes ?? null,
         free: recent?.disk_free_bytes ?? null,
         disk: recent?.disk_size_bytes ?? null,
         behind: recent ? applied - recent.applied_index : null,
-        uptime: recent?.runs_for_seconds ?? null,
-        slow: recent && rows[at].at(-1).slow,
+        uptime: recent?.uptime_seconds ?? null,
+        p99: recent && rows[at].at(-1).p99,
         sync: recent && rows[at].at(-1).sync,
-        sustainedLatency: sustained(rows[at], "slow"),
+        sustainedLatency: sustained(rows[at], "p99"),
         sustainedSync: sustained(rows[at], "sync"),
       }),
     ),
     times: rows[0].map((_, at) => end - (POINTS - 1 - at) * STEP_SECONDS * 1000),
     series: rows,
-    events: collect(members, offsets),
+    events: mergeEvents(members, clockOffsets),
   };
 }

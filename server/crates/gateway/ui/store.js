@@ -1,7 +1,7 @@
-// Reads, changes and watches keys. Keys are strings here, in the form of `show` in bytes.js.
+// Reads, writes and watches keys. Keys are passed as strings, escaped by `show` in bytes.js.
 
 import { CallError, call, read as get, stream } from "./api.js";
-import { endOf, fromBase64, fromPercent, isSame, parse, show, toBase64, toPercent } from "./bytes.js";
+import { prefixEnd, fromBase64, fromPercent, isSame, parse, show, toBase64, toPercent } from "./bytes.js";
 import { isAvailable } from "./recent.js";
 
 const RETRY_MILLISECONDS = 1000;
@@ -12,13 +12,13 @@ const WRITE_TIMEOUT_MILLISECONDS = 15000;
 // The state of a key that does not exist.
 export const MISSING = { bytes: new Uint8Array(), revision: 0n, version: 0, lease: "0" };
 const encoded = (key) => toBase64(parse(key));
-const named = (key) => show(fromPercent(key));
+const decoded = (key) => show(fromPercent(key));
 
 // Returns the prefixes directly below a prefix, with the number and the size of their keys.
 export async function prefixes(prefix, signal) {
   const { prefixes: children } = await get(`prefixes.json?prefix=${toPercent(parse(prefix))}`, signal);
   return children.map(({ prefix: id, keys, bytes, is_estimate: isEstimate, has_children: hasChildren }) => ({
-    id: named(id),
+    id: decoded(id),
     keys,
     bytes,
     isEstimate,
@@ -28,9 +28,9 @@ export async function prefixes(prefix, signal) {
 
 // Returns up to 100 keys with this prefix that contain all words, and the number of matches.
 export async function names(prefix, words, after, signal) {
-  const [begin, query, last] = [prefix, words, after].map((text) => toPercent(parse(text)));
-  const { count, items } = await get(`names.json?prefix=${begin}&words=${query}&after=${last}`, signal);
-  return { count, items: items.map(({ key, bytes }) => ({ key: named(key), bytes })) };
+  const [start, query, last] = [prefix, words, after].map((text) => toPercent(parse(text)));
+  const { count, items } = await get(`names.json?prefix=${start}&words=${query}&after=${last}`, signal);
+  return { count, items: items.map(({ key, bytes }) => ({ key: decoded(key), bytes })) };
 }
 
 export const toVersion = (kv) =>
@@ -41,11 +41,11 @@ export const toVersion = (kv) =>
     lease: kv.lease ?? "0",
   };
 
-// Returns a key at a revision (0: the latest), or null if it does not exist. `now` is the revision of the store. `isStale` is set if
-// no quorum has confirmed that the value is the latest. Past revisions never change, so they need no quorum.
+// Reads a key at a revision (0 for the latest). Returns null if it does not exist. `isStale` is set if the latest value
+// came from a serializable read. Past revisions are immutable, so they are always read that way.
 export async function read(key, revision, signal) {
   const request = { key: encoded(key), revision: String(revision) };
-  const confirmed =
+  const linearizable =
     !revision &&
     isAvailable &&
     (await call("kv/range", request, AbortSignal.any([signal, AbortSignal.timeout(READ_TIMEOUT_MILLISECONDS)])).catch(
@@ -53,19 +53,19 @@ export async function read(key, revision, signal) {
         if (!error.isIndeterminate) throw error;
       },
     ));
-  const { header, kvs } = confirmed || (await call("kv/range", { ...request, serializable: true }, signal));
-  return kvs?.[0] ? { ...toVersion(kvs[0]), now: BigInt(header.revision), isStale: !revision && !confirmed } : null;
+  const { header, kvs } = linearizable || (await call("kv/range", { ...request, serializable: true }, signal));
+  return kvs?.[0] ? { ...toVersion(kvs[0]), storeRevision: BigInt(header.revision), isStale: !revision && !linearizable } : null;
 }
 
-// The last version of a deleted key, and as `deleted` the revision that deleted it. Null: it never existed, or this is compacted.
+// Returns a deleted key's last version and its deletion revision (`deleted`), or null if no deletion is in the history.
 export async function readDeleted(key, signal) {
   const { revision: deleted } = await get(`deletion.json?key=${toPercent(parse(key))}`, signal);
   return deleted && { ...(await read(key, deleted - 1, signal)), deleted };
 }
 
-// Waits until the cluster responds, and returns a key's state after all writes in the log. A plain read could overtake an unconfirmed
-// write. So this sends a write transaction, which goes through the log, with a condition that never holds.
-async function settle(name, signal) {
+// Reads a key through the Raft log, retrying until the cluster responds. A plain read could overtake an unacknowledged
+// write, so this sends a write transaction whose condition never holds.
+async function readAfterBarrier(name, signal) {
   const compare = [{ key: name, target: "VERSION", result: "LESS", version: "0" }];
   const request = {
     compare,
@@ -83,19 +83,19 @@ async function settle(name, signal) {
     } catch (error) {
       if (!error.isIndeterminate) throw error;
     }
-    await pause(signal);
+    await waitBeforeRetry(signal);
   }
 }
 
-// Writes a key and keeps its lease, or deletes it if `bytes` is null, provided that it is still at the version `expected`. Fails if nothing was
-// written. If the outcome is unknown, calls `report` with a text for the user, and waits for the cluster.
-export async function change(key, expected, bytes, report, signal) {
+// Puts a key (keeping its lease), or deletes it if `bytes` is null, if its mod revision is still `expected.revision`.
+// Throws otherwise. If the outcome is unknown, notifies the user through `report` and waits until it is known.
+export async function compareAndSwap(key, expected, bytes, report, signal) {
   const name = encoded(key);
   const compare = [{ key: name, target: "MOD", result: "EQUAL", mod_revision: String(expected.revision) }];
   const operation = bytes
     ? { request_put: { key: name, value: toBase64(bytes), lease: expected.lease } }
     : { request_delete_range: { key: name } };
-  const conflict = expected.revision ? "Another client changed this key." : `${key} exists already.`;
+  const conflict = expected.revision ? "Another client changed this key." : `${key} already exists.`;
   try {
     const { succeeded } = await call(
       "kv/txn",
@@ -110,7 +110,7 @@ export async function change(key, expected, bytes, report, signal) {
   report(
     "The cluster did not confirm this change, but may still apply it. The result appears here when the cluster responds again.",
   );
-  const { revision, bytes: newest } = await settle(name, signal);
+  const { revision, bytes: newest } = await readAfterBarrier(name, signal);
   if (revision === expected.revision) throw new CallError(503, "Nothing was written. Try again.");
   if (bytes ? revision && isSame(newest, bytes) : !revision) return;
   throw new CallError(412, `${conflict} Check the key's history to see whether your change was applied first.`);
@@ -121,7 +121,7 @@ function toChange({ type, kv, prev_kv: before }) {
   return { type: kind, key: show(fromBase64(kv.key)), before: toVersion(before), after: toVersion(kv) };
 }
 
-async function pause(signal) {
+async function waitBeforeRetry(signal) {
   await new Promise((resolve) => {
     setTimeout(resolve, RETRY_MILLISECONDS);
   });
@@ -129,19 +129,19 @@ async function pause(signal) {
 }
 
 // Waits until a key with this prefix changes.
-export async function changed(prefix, options) {
+export async function waitForChange(prefix, options) {
   for await (const changes of watch(prefix, options)) if (!Array.isArray(changes) || changes.length) break;
   options.signal.throwIfAborted();
 }
 
-// Yields lists of changes of the keys with this prefix, or a revision if the changes before it are compacted. Resumes after a broken
-// connection. `isOne`: watches only this key.
-export async function* watch(prefix, { signal, next = 0n, isOne = false, reportError = () => {} }) {
-  const begin = parse(prefix);
-  const range = isOne
-    ? { key: toBase64(begin) }
-    : { key: toBase64(begin.length ? begin : Uint8Array.of(0)), range_end: toBase64(endOf(begin)) };
-  let isBroken = false;
+// Watches a prefix, or one key if `isSingleKey`, from revision `next`, and reconnects after errors. Yields batches of
+// changes, or the compact revision if changes were lost to compaction.
+export async function* watch(prefix, { signal, next = 0n, isSingleKey = false, reportError = () => {} }) {
+  const start = parse(prefix);
+  const range = isSingleKey
+    ? { key: toBase64(start) }
+    : { key: toBase64(start.length ? start : Uint8Array.of(0)), range_end: toBase64(prefixEnd(start)) };
+  let hasFailed = false;
   watching: while (!signal.aborted) {
     // A browser opens at most six connections to a member, so a hidden tab releases its own.
     const hidden = new AbortController();
@@ -156,7 +156,7 @@ export async function* watch(prefix, { signal, next = 0n, isOne = false, reportE
           compact_revision: compacted,
           canceled,
           cancel_reason: reason,
-          fragment: isPart,
+          fragment: isFragment,
           header,
           events = [],
         } of stream("watch", request, AbortSignal.any([signal, hidden.signal]))) {
@@ -166,22 +166,22 @@ export async function* watch(prefix, { signal, next = 0n, isOne = false, reportE
             continue watching;
           }
           if (canceled) throw new Error(reason || "The member canceled the watch.");
-          if (isBroken) reportError();
-          isBroken = false;
+          if (hasFailed) reportError();
+          hasFailed = false;
           if (next === 0n) next = BigInt(header.revision) + 1n;
-          if (events.length && !isPart) next = BigInt(events.at(-1).kv.mod_revision) + 1n;
+          if (events.length && !isFragment) next = BigInt(events.at(-1).kv.mod_revision) + 1n;
           yield events.map(toChange);
         }
       }
     } catch (error) {
       if (signal.aborted) return;
       if (!hidden.signal.aborted) {
-        isBroken = true;
+        hasFailed = true;
         reportError(error);
       }
     } finally {
       document.removeEventListener("visibilitychange", onVisibilityChange);
     }
-    await pause(signal);
+    await waitBeforeRetry(signal);
   }
 }

@@ -1,34 +1,34 @@
-// Users, roles, and the permissions that they give on a key.
+// The Users view: users, roles and their key permissions.
 
 import { call } from "./api.js";
-import { encode, endOf, fromBase64, show as text } from "./bytes.js";
+import { encode, prefixEnd, fromBase64, show as text } from "./bytes.js";
 import { count, h, link, steps, table } from "./elements.js";
 
 const VERBS = { READ: "read", WRITE: "write", READWRITE: "read and write" };
-const EVERYTHING = { verb: "read and write", keys: "all keys", includes: () => true };
-// Orders keys as the store does.
+const FULL_ACCESS = { verb: "read and write", keys: "all keys", includes: () => true };
+// Hex strings compare in the same order as the raw key bytes.
 const hex = (bytes) => Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
 
 function permission({ permType = "READ", key, range_end: rangeEnd }) {
   const [start, end] = [key, rangeEnd].map(fromBase64);
   const [from, to] = [start, end].map(hex);
-  const isOpen = to === "00";
+  const isUnbounded = to === "00";
   const keys =
-    isOpen && (from === "" || from === "00")
+    isUnbounded && (from === "" || from === "00")
       ? "all keys"
       : h(
           "span.key",
           !end.length
             ? text(start)
-            : to === hex(endOf(start))
+            : to === hex(prefixEnd(start))
               ? `${text(start)}…`
-              : `${text(start)} up to ${isOpen ? "the last key" : text(end)}`,
+              : `${text(start)} up to ${isUnbounded ? "the last key" : text(end)}`,
         );
   const includes = (candidate) => {
     const name = hex(encode(candidate));
-    return end.length ? name >= (from === "00" ? "" : from) && (isOpen || name < to) : name === from;
+    return end.length ? name >= (from === "00" ? "" : from) && (isUnbounded || name < to) : name === from;
   };
-  const isPrefix = end.length && to === hex(endOf(start));
+  const isPrefix = end.length && to === hex(prefixEnd(start));
   return {
     verb: VERBS[permType],
     keys,
@@ -64,14 +64,14 @@ export async function show({ main, signal, isReadOnly, user }) {
       return [{ users: [user] }, await read("user/get", { name: user })];
     },
   );
-  const [ofUsers, ofRoles] = await Promise.all([
+  const [userDetails, roleDetails] = await Promise.all([
     Promise.all(users.map((name) => read("user/get", { name }))),
     Promise.all(roles.map((role) => read("role/get", { role }))),
   ]);
-  // The role root needs no permissions, and is not always in the list.
+  // The root role has implicit full access, and may be missing from the role list.
   const permissions = new Map([
-    ...roles.map((role, at) => [role, (ofRoles[at].perm ?? []).map(permission)]),
-    ["root", [EVERYTHING]],
+    ...roles.map((role, at) => [role, (roleDetails[at].perm ?? []).map(permission)]),
+    ["root", [FULL_ACCESS]],
   ]);
   const key = h("input.key", {
     type: "search",
@@ -87,11 +87,11 @@ export async function show({ main, signal, isReadOnly, user }) {
     );
   function render() {
     const rows = users.map((name, at) => {
-      const given = ofUsers[at].roles ?? [];
+      const granted = userDetails[at].roles ?? [];
       return [
         h("strong", name),
-        given.join(", "),
-        given
+        granted.join(", "),
+        granted
           .flatMap((role) => permissions.get(role) ?? [])
           .filter(({ includes }) => !key.value || includes(key.value)),
       ];
@@ -100,7 +100,7 @@ export async function show({ main, signal, isReadOnly, user }) {
       table(
         "Users",
         ["User", "Roles", "Permissions"],
-        rows.filter(([, , all]) => all.length || !key.value).map(([name, given, all]) => [name, given, list(all)]),
+        rows.filter(([, , all]) => all.length || !key.value).map(([name, granted, all]) => [name, granted, list(all)]),
       ),
     );
   }

@@ -1,4 +1,4 @@
-// Shows the content of a value, and what differs between two versions of it.
+// Formats values, and computes diffs between their versions.
 
 import { asText, isSame } from "./bytes.js";
 import { size } from "./elements.js";
@@ -9,8 +9,8 @@ const PAIRS_MAX = 2000000;
 const HEX_BYTES_MAX = 65536;
 // Indented JSON is not offered if it is this many times longer than the original.
 const JSON_GROWTH_MAX = 20;
-const SUMMARY_LETTERS_MAX = 160;
-// Limits on a value that is shown as fields: its depth, the indentation levels of all its lines, and the length of a field's path.
+const SUMMARY_LENGTH_MAX = 160;
+// Limits for structured display: nesting depth, total indentation over all lines, and field path length.
 const DEPTH_MAX = 100;
 const INDENTATION_MAX = 2000000;
 const PATH_LENGTH_MAX = 2000;
@@ -18,12 +18,12 @@ const PATH_LENGTH_MAX = 2000;
 export const isBookkeeping = ([path, old, next]) =>
   /[gG]eneration$|resourceVersion$/.test(path) ||
   (/((\b|_)t|T)ime(stamp)?$/.test(path) && [old, next].every((value) => /^"?(\d{4}-\d\d|\d{10})/.test(value)));
-// The summary of a larger value does not compare its fields.
+// Values above this size are summarized without a field-level diff.
 const SUMMARY_BYTES_MAX = 262144;
-const isNested = (value) => value !== null && typeof value === "object" && !(value instanceof Exact);
+const isNested = (value) => value !== null && typeof value === "object" && !(value instanceof RawNumber);
 
-// A number that would look different if JavaScript wrote it again, such as 1.10.
-class Exact {
+// Preserves the source text of a number that does not round-trip through JavaScript, such as 1.10.
+class RawNumber {
   constructor(text) {
     this.text = text;
   }
@@ -31,8 +31,10 @@ class Exact {
     return this.text;
   }
 }
-const exact = (_, value, context) =>
-  typeof value === "number" && context?.source && context.source !== String(value) ? new Exact(context.source) : value;
+const keepRawNumber = (_, value, context) =>
+  typeof value === "number" && context?.source && context.source !== String(value)
+    ? new RawNumber(context.source)
+    : value;
 
 // Inflates compressed values, and loads the names of protobuf fields when the first Kubernetes value needs them.
 export async function prepare(...values) {
@@ -45,7 +47,7 @@ export async function prepare(...values) {
 const toText = (value) => (isNested(value) ? "" : String(value));
 
 // Whether a parsed value can be formatted without exhausting the stack or the memory.
-function isTractable(object) {
+function isWithinLimits(object) {
   let indentation = 0;
   for (let level = [object], depth = 1; level.length; depth += 1) {
     for (const value of level) indentation += depth * (typeof value === "string" ? value.split("\n").length : 1);
@@ -58,34 +60,34 @@ function isTractable(object) {
 // Parses a value as an object or a list. Returns null if it is neither, or too complex.
 export function parse(stored) {
   const object = stored && decode(content(stored));
-  return object && isTractable(object) ? object : null;
+  return object && isWithinLimits(object) ? object : null;
 }
 
 function decode(bytes) {
   if (isKubernetes(bytes)) return toObject(bytes);
   if (!/[[{\s]/.test(String.fromCharCode(bytes[0]))) return null;
   try {
-    const found = JSON.parse(asText(bytes), exact);
-    return isNested(found) ? found : null;
+    const parsed = JSON.parse(asText(bytes), keepRawNumber);
+    return isNested(parsed) ? parsed : null;
   } catch {
     return null;
   }
 }
 
-export const isObject = (object) => [object?.kind, object?.metadata?.name].every((text) => typeof text === "string");
+export const isKubernetesObject = (object) => [object?.kind, object?.metadata?.name].every((text) => typeof text === "string");
 
-function text(value, indent) {
+function yamlScalar(value, indent) {
   if (typeof value !== "string") return String(value);
   const isBlock = value.includes("\n") && !/[^\P{Cc}\n\t]|^\s/u.test(value);
   if (isBlock)
     return `|${value.endsWith("\n\n") ? "+" : value.endsWith("\n") ? "" : "-"}\n${value.replace(/\n$/, "").replace(/^(?=.)/gm, indent)}`;
-  const isWord =
+  const isPlainScalar =
     /^[A-Za-z/•][\w ./:@•-]*$/.test(value) && !/: |[:\s]$|^(true|false|null|yes|no|on|off|y|n)$/i.test(value);
-  return isWord ? value : JSON.stringify(value);
+  return isPlainScalar ? value : JSON.stringify(value);
 }
 
 function yaml(value, indent = "") {
-  if (!isNested(value)) return text(value, indent || "  ");
+  if (!isNested(value)) return yamlScalar(value, indent || "  ");
   const entries = Object.entries(value).filter(([, child]) => child !== undefined);
   if (!entries.length) return Array.isArray(value) ? "[]" : "{}";
   return entries
@@ -102,20 +104,20 @@ function indented(json) {
   let line = "\n";
   let length = 0;
   return json.replace(/"(?:[^"\\]+|\\.)*"|[[{]\s*[\]}]|[[\]{},:]|\s+/g, (part) => {
-    let written = part;
-    if (part === "{" || part === "[") written += line += "  ";
-    else if (part === "}" || part === "]") written = (line = line.slice(0, -2)) + part;
-    else if (part === ",") written += line;
-    else if (part === ":") written += " ";
-    else if (part[0] !== '"') written = part.replace(/\s+/, "");
-    length += written.length;
+    let output = part;
+    if (part === "{" || part === "[") output += line += "  ";
+    else if (part === "}" || part === "]") output = (line = line.slice(0, -2)) + part;
+    else if (part === ",") output += line;
+    else if (part === ":") output += " ";
+    else if (part[0] !== '"') output = part.replace(/\s+/, "");
+    length += output.length;
     if (length > JSON_GROWTH_MAX * json.length) throw new RangeError("nested too deeply");
-    return written;
+    return output;
   });
 }
 
 const LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration";
-const hide = (data) =>
+const redact = (data) =>
   data &&
   Object.fromEntries(
     Object.entries(data).map(([name, value]) => [
@@ -124,24 +126,24 @@ const hide = (data) =>
     ]),
   );
 
-// Leaves out what only the API server needs, and hides what a Secret holds.
-function brief(object) {
+// Omits managedFields, and redacts the data of a Secret.
+function sanitize(object) {
   const metadata = { ...object.metadata, managedFields: undefined };
   if (object.kind !== "Secret") return { ...object, metadata };
   if (metadata.annotations?.[LAST_APPLIED]) metadata.annotations = { ...metadata.annotations, [LAST_APPLIED]: "••••" };
-  return { ...object, metadata, data: hide(object.data) };
+  return { ...object, metadata, data: redact(object.data) };
 }
 
 function hex(bytes) {
   const lines = [];
   for (let at = 0; at < Math.min(bytes.length, HEX_BYTES_MAX); at += 16) {
     const row = [...bytes.subarray(at, at + 16)];
-    const letters = row.map((byte) => (byte > 31 && byte < 127 ? String.fromCharCode(byte) : ".")).join("");
+    const ascii = row.map((byte) => (byte > 31 && byte < 127 ? String.fromCharCode(byte) : ".")).join("");
     lines.push(
       `${row
         .map((byte) => byte.toString(16).padStart(2, "0"))
         .join(" ")
-        .padEnd(49)}${letters}`,
+        .padEnd(49)}${ascii}`,
     );
   }
   if (bytes.length > HEX_BYTES_MAX) lines.push(`… ${bytes.length - HEX_BYTES_MAX} bytes more`);
@@ -149,11 +151,11 @@ function hex(bytes) {
 }
 
 // Returns the formats in which a value can be shown, the clearest first: each is a name and a function that returns the text.
-export function forms(bytes) {
+export function formatsOf(bytes) {
   const object = parse(bytes);
   const plain = asText(bytes);
   const formats = [];
-  if (isObject(object)) formats.push(["YAML", () => yaml(brief(object))], ["Full YAML", () => yaml(object)]);
+  if (isKubernetesObject(object)) formats.push(["YAML", () => yaml(sanitize(object))], ["Full YAML", () => yaml(object)]);
   if (object && plain !== null) {
     try {
       const json = indented(plain);
@@ -188,7 +190,7 @@ function* leaves(value, path = "") {
 
 const isLarge = (bytes) => bytes?.length > SUMMARY_BYTES_MAX;
 
-// The fields that differ: path, old and new value. Null: one of the values has no fields.
+// Returns [path, old, new] for each changed field, or null if either value is unstructured or too large.
 export function changes(before, after) {
   if (isLarge(before) || isLarge(after)) return null;
   const [old, next] = [before, after].map(parse);
@@ -196,14 +198,14 @@ export function changes(before, after) {
   const [from, to] = [old, next].map((object) => new Map(leaves(object)));
   const isHidden = (path) => next.kind === "Secret" && /^\.data|last-applied/.test(path);
   // An object or list that was filled or emptied comes last, because the changes of its fields are more informative.
-  const isEmpty = (path) => [from, to].some((one) => /^(\[\]|\{\})$/.test(one.get(path)));
+  const isEmpty = (path) => [from, to].some((fields) => /^(\[\]|\{\})$/.test(fields.get(path)));
   return [...new Set([...from.keys(), ...to.keys()])]
     .filter((path) => from.get(path) !== to.get(path))
     .sort((a, b) => isEmpty(a) - isEmpty(b))
-    .map((path) => [path, ...[from, to].map((one) => (isHidden(path) && one.has(path) ? "••••" : one.get(path)))]);
+    .map((path) => [path, ...[from, to].map((fields) => (isHidden(path) && fields.has(path) ? "••••" : fields.get(path)))]);
 }
 
-// One line about a change.
+// Returns a one-line summary of a change.
 export function summary(before, after) {
   if (isLarge(after)) return size(after.length);
   const diff = changes(before, after);
@@ -213,15 +215,15 @@ export function summary(before, after) {
       ? ""
       : (
           toText(object?.message ?? object?.note ?? "") ||
-          (isObject(object) ? "" : (asText(after) ?? `${after.length} bytes`))
-        ).slice(0, SUMMARY_LETTERS_MAX);
+          (isKubernetesObject(object) ? "" : (asText(after) ?? `${after.length} bytes`))
+        ).slice(0, SUMMARY_LENGTH_MAX);
   }
-  if (!diff.length) return isSame(before, after) ? "the same value again" : "a detail that is not shown here";
+  if (!diff.length) return isSame(before, after) ? "value unchanged" : "no visible field changed";
   const [path, old = "nothing", next = "nothing"] = diff.find((change) => !isBookkeeping(change)) ?? diff[0];
   return `${path.split(".").slice(-2).filter(Boolean).join(".")}: ${old.slice(0, 40)} → ${next.slice(0, 40)}${diff.length > 1 ? `, and ${diff.length - 1} more` : ""}`;
 }
 
-// Returns a line diff: " " marks common, "-" old and "+" new lines. A common start and end are cut off before the lines are aligned.
+// Returns a line diff: " " marks unchanged, "-" removed and "+" added lines.
 export function compare(before, after) {
   const [old, next] = [before.split("\n"), after.split("\n")];
   let start = 0;
@@ -231,12 +233,12 @@ export function compare(before, after) {
   const common = (lines) => lines.map((line) => [" ", line]);
   return [
     ...common(old.slice(0, start)),
-    ...align(old.slice(start, old.length - end), next.slice(start, next.length - end)),
+    ...diffByLcs(old.slice(start, old.length - end), next.slice(start, next.length - end)),
     ...common(old.slice(old.length - end)),
   ];
 }
 
-function align(a, b) {
+function diffByLcs(a, b) {
   if (a.length * b.length > PAIRS_MAX) return [...a.map((line) => ["-", line]), ...b.map((line) => ["+", line])];
   const common = Array.from({ length: a.length + 1 }, () => new Uint32Array(b.length + 1));
   for (let i = a.length - 1; i >= 0; i -= 1) {

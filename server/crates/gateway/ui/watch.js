@@ -1,21 +1,21 @@
 // The Watch view: live changes, their rate, and filters.
 
 import { call } from "./api.js";
-import { isSame, typed } from "./bytes.js";
+import { isSame, inputKey } from "./bytes.js";
 import { FORBIDDEN, every, prefixOf, h, link, number, steps, table, time } from "./elements.js";
 import { timeOf } from "./recent.js";
 import * as store from "./store.js";
 import { changes, isBookkeeping, prepare, summary } from "./value.js";
 
-// Maximum number of rows shown. As many hidden rows are kept, in case the filter changes.
+// Maximum number of visible rows. The same number of hidden rows is retained, in case the filter changes.
 const ROWS_MAX = 300;
-// Maximum number of changes processed per repaint. One row shows the number of the rest.
+// Maximum number of changes processed per repaint. The excess is dropped and reported in one row.
 const PENDING_MAX = 1000;
 // Number of past revisions whose changes are shown when the view opens.
 const EARLIER_REVISIONS = 100;
-const SECONDS = 60;
-const HOLD_MILLISECONDS = 3000;
-// The time of a revision is known to five seconds.
+const CHART_SECONDS = 60;
+const HOVER_PAUSE_MILLISECONDS = 3000;
+// Only changes this recent count towards the rate. Their timestamps are accurate to five seconds.
 const RECENT_MILLISECONDS = 10000;
 const MARKS = { created: "+", changed: "~", deleted: "−", lost: "!" };
 
@@ -24,7 +24,7 @@ function isHeartbeat({ before, after }) {
   return diff?.length ? diff.every(isBookkeeping) : diff && isSame(before.bytes, after.bytes);
 }
 
-const gap = (at, text) =>
+const gapRow = (at, text) =>
   Object.assign(h("tr.deleted", h("td.soft", time(at)), h("td.mark", MARKS.lost), h("td", text), h("td"), h("td")), {
     keyPrefix: "",
   });
@@ -42,14 +42,14 @@ function busiest(rows) {
   return top.length ? `Busiest: ${top.join(", ")}.` : "Newest first.";
 }
 
-export async function show({ main, parameters: first, signal, reportError }) {
+export async function show({ main, parameters: initial, signal, reportError }) {
   let watching = new AbortController();
   let isPaused = false;
   let heldUntil = 0;
   let pending = [];
   let dropped = 0;
   let state = "Connecting.";
-  const counts = Array(SECONDS).fill(0);
+  const counts = Array(CHART_SECONDS).fill(0);
   const prefix = h("input.key", {
     "aria-label": "Prefix",
     placeholder: "all keys, or /prefix",
@@ -59,12 +59,12 @@ export async function show({ main, parameters: first, signal, reportError }) {
   const filter = h("input", {
     type: "search",
     "aria-label": "Filter",
-    placeholder: "words, -without",
+    placeholder: "include -exclude",
     oninput: render,
   });
-  const quiet = h("input", { type: "checkbox", checked: true, oninput: render });
+  const hideHeartbeats = h("input", { type: "checkbox", checked: true, oninput: render });
   const [rate, status, pause] = [h("h1"), h("p", { role: "status" }), h("button", { type: "button", onclick: toggle })];
-  const bars = h("svg", { viewBox: `0 0 ${SECONDS * 4} 30`, preserveAspectRatio: "none", "aria-hidden": "true" });
+  const bars = h("svg", { viewBox: `0 0 ${CHART_SECONDS * 4} 30`, preserveAspectRatio: "none", "aria-hidden": "true" });
   const list = table("Changes", ["Time", "", "Key", "Change", " Revision"], []);
   const body = list.querySelector("tbody");
   const hint = steps(["metastorectl put greeting hello"]);
@@ -77,13 +77,13 @@ export async function show({ main, parameters: first, signal, reportError }) {
         {
           onsubmit: (event) => {
             event.preventDefault();
-            location.hash = `#/watch?prefix=${encodeURIComponent(typed(prefix))}`;
+            location.hash = `#/watch?prefix=${encodeURIComponent(inputKey(prefix))}`;
           },
         },
         rate,
         prefix,
         filter,
-        h("label", quiet, "Hide heartbeats"),
+        h("label", hideHeartbeats, "Hide heartbeats"),
         pause,
         bars,
       ),
@@ -92,9 +92,9 @@ export async function show({ main, parameters: first, signal, reportError }) {
     ),
   );
 
-  const matches = ({ words, isQuiet }) =>
+  const matches = ({ words, heartbeat }) =>
     !words ||
-    (!(isQuiet && quiet.checked) &&
+    (!(heartbeat && hideHeartbeats.checked) &&
       filter.value
         .toLowerCase()
         .split(/\s+/)
@@ -103,7 +103,7 @@ export async function show({ main, parameters: first, signal, reportError }) {
   const relative = (key) => key.slice(prefixOf(prefix.defaultValue).length);
   function row(event) {
     const { type, key, at, before, after } = event;
-    if (type === "lost") return gap(at, "Changes are missing here: their history is compacted.");
+    if (type === "lost") return gapRow(at, "Changes are missing here: their history is compacted.");
     const text = type === "deleted" ? "" : summary(before?.bytes, after.bytes);
     const name = h(
       "a",
@@ -121,7 +121,7 @@ export async function show({ main, parameters: first, signal, reportError }) {
     );
     return Object.assign(element, {
       words: `${key} ${text}`.toLowerCase(),
-      isQuiet: type === "changed" && isHeartbeat(event),
+      heartbeat: type === "changed" && isHeartbeat(event),
       keyPrefix: relative(prefixOf(key))
         .split("/", prefix.defaultValue ? 1 : 3)
         .join("/")
@@ -136,7 +136,7 @@ export async function show({ main, parameters: first, signal, reportError }) {
     dropped += pending.splice(0).length;
     if (dropped)
       rows.push(
-        gap(Date.now(), `Changes that arrived too quickly to be shown: ${number(dropped)}. Try a longer prefix.`),
+        gapRow(Date.now(), `Changes that arrived too quickly to be shown: ${number(dropped)}. Try a longer prefix.`),
       );
     dropped = 0;
     return rows;
@@ -145,14 +145,14 @@ export async function show({ main, parameters: first, signal, reportError }) {
     const isHeld = isPaused || Date.now() < heldUntil;
     if (!isHeld) body.prepend(...takePending());
     const all = [...body.children];
-    for (const one of all) one.hidden = !matches(one);
+    for (const element of all) element.hidden = !matches(element);
     for (const isHidden of [false, true])
-      for (const one of all.filter(({ hidden }) => hidden === isHidden).slice(ROWS_MAX)) one.remove();
+      for (const element of all.filter(({ hidden }) => hidden === isHidden).slice(ROWS_MAX)) element.remove();
     const rows = [...body.children];
     if (rows.length || prefix.defaultValue || state === FORBIDDEN) hint.remove();
     else list.after(hint);
     pause.textContent = isPaused ? "Resume" : "Pause";
-    const hidden = rows.filter((one) => one.hidden).length;
+    const hidden = rows.filter((element) => element.hidden).length;
     const text = isHeld
       ? `Paused. Changes pending: ${number(pending.length + dropped)}.`
       : rows.length
@@ -165,12 +165,12 @@ export async function show({ main, parameters: first, signal, reportError }) {
     heldUntil = 0;
     render();
   }
-  function count() {
+  function updateRate() {
     rate.textContent = `${number(counts.slice(-10).reduce((sum, value) => sum + value) / 10)} changes/s`;
-    const most = Math.max(...counts, 4);
+    const max = Math.max(...counts, 4);
     bars.replaceChildren(
       ...counts.map((value, at) =>
-        h("rect", { x: at * 4, width: 3, y: 30 - (value / most) * 30, height: (value / most) * 30 }),
+        h("rect", { x: at * 4, width: 3, y: 30 - (value / max) * 30, height: (value / max) * 30 }),
       ),
     );
     counts.push(0);
@@ -185,7 +185,7 @@ export async function show({ main, parameters: first, signal, reportError }) {
     },
     { signal },
   );
-  every(1000, count, signal);
+  every(1000, updateRate, signal);
   // Keeps the list readable under load: it is repainted a few times a second, and pauses while the pointer moves over it.
   every(
     300,
@@ -195,36 +195,36 @@ export async function show({ main, parameters: first, signal, reportError }) {
     signal,
   );
   list.addEventListener("pointermove", () => {
-    heldUntil = Date.now() + HOLD_MILLISECONDS;
+    heldUntil = Date.now() + HOVER_PAUSE_MILLISECONDS;
   });
 
-  async function streamChanges(ended) {
-    // The view begins with the last changes. They do not count towards the rate.
-    const begin = BigInt((await call("maintenance/status", {}, ended)).header.revision);
-    const next = BigInt(Math.max(1, Number(begin) - EARLIER_REVISIONS));
-    const explain = (error) => {
+  async function streamChanges(watchSignal) {
+    // Start with recent history, which does not count towards the rate.
+    const headRevision = BigInt((await call("maintenance/status", {}, watchSignal)).header.revision);
+    const next = BigInt(Math.max(1, Number(headRevision) - EARLIER_REVISIONS));
+    const onError = (error) => {
       if (error?.message.includes("permission denied")) state = FORBIDDEN;
       reportError(error);
       render();
     };
-    for await (const update of store.watch(prefix.defaultValue, { signal: ended, next, reportError: explain })) {
+    for await (const update of store.watch(prefix.defaultValue, { signal: watchSignal, next, reportError: onError })) {
       state = "Waiting for the next change.";
-      const isLost = !Array.isArray(update);
-      if (isLost && update <= begin) continue;
-      // A tab that was hidden gets the changes of that time at once.
-      const at = isLost ? Date.now() : update.length && timeOf(Number(update.at(-1).after.revision));
-      if (!isLost && update.at(-1)?.after.revision > begin && Date.now() - at < RECENT_MILLISECONDS)
-        counts[SECONDS - 1] += update.length;
-      const events = isLost
+      const isCompacted = !Array.isArray(update);
+      if (isCompacted && update <= headRevision) continue;
+      // A tab that becomes visible again receives its backlog in one burst, which must not inflate the rate.
+      const at = isCompacted ? Date.now() : update.length && timeOf(Number(update.at(-1).after.revision));
+      if (!isCompacted && update.at(-1)?.after.revision > headRevision && Date.now() - at < RECENT_MILLISECONDS)
+        counts[CHART_SECONDS - 1] += update.length;
+      const events = isCompacted
         ? [{ type: "lost", at }]
         : update.slice(-PENDING_MAX).map((event) => ({ ...event, at: timeOf(Number(event.after.revision)) }));
       await prepare(...events.flatMap(({ before, after }) => [before?.bytes, after?.bytes]));
       pending.push(...events);
-      dropped += (isLost ? 0 : update.length - events.length) + pending.splice(0, pending.length - PENDING_MAX).length;
+      dropped += (isCompacted ? 0 : update.length - events.length) + pending.splice(0, pending.length - PENDING_MAX).length;
       if (!body.childElementCount) render();
     }
   }
-  function change(parameters) {
+  function navigate(parameters) {
     watching.abort();
     watching = new AbortController();
     prefix.defaultValue = parameters.get("prefix") ?? "";
@@ -234,9 +234,9 @@ export async function show({ main, parameters: first, signal, reportError }) {
     dropped = 0;
     body.replaceChildren();
     streamChanges(AbortSignal.any([signal, watching.signal])).catch(reportError);
-    count();
+    updateRate();
     render();
   }
-  change(first);
-  return change;
+  navigate(initial);
+  return navigate;
 }

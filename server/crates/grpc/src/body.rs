@@ -19,12 +19,11 @@ pub(crate) const STATUS_OK: HeaderValue = HeaderValue::from_static("0");
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// The largest unneeded request body that is drained before responding.
-const ANNOUNCED_BYTES_MAX: u64 = 64 << 10;
+const SMALL_BODY_BYTES_MAX: u64 = 64 << 10;
 /// An oversized body is still drained up to this size, because a client that is still writing does not read the
 /// response.
-const DISCARDED_BYTES_MAX: usize = 512 << 20;
-/// Timeout for draining a body.
-const DISCARD_TIMEOUT: Duration = Duration::from_secs(30);
+const DRAIN_BYTES_MAX: usize = 512 << 20;
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The body of a request.
 pub enum RequestBody {
@@ -49,25 +48,25 @@ impl From<Body> for RequestBody {
 impl RequestBody {
     /// Drains a small, unneeded body that declares its length. If the response came first, HTTP/2 would have to reset
     /// the stream, and curl 7.88 then loses the response.
-    pub async fn discard_announced(self) {
-        let announced = self.size_hint().exact().unwrap_or(0);
-        if (1..=ANNOUNCED_BYTES_MAX).contains(&announced) {
-            self.discard().await;
+    pub async fn drain_if_small(self) {
+        let content_length = self.size_hint().exact().unwrap_or(0);
+        if (1..=SMALL_BODY_BYTES_MAX).contains(&content_length) {
+            self.drain().await;
         }
     }
 
     /// Drains the rest of the body and returns its length.
-    pub async fn discard(mut self) -> usize {
+    pub async fn drain(mut self) -> usize {
         let mut length = 0;
         let drain = async {
-            while length < DISCARDED_BYTES_MAX
+            while length < DRAIN_BYTES_MAX
                 && let Some(Ok(frame)) = self.frame().await
             {
                 length += frame.data_ref().map_or(0, Bytes::len);
             }
         };
-        // A slower client has its connection closed.
-        let _ = tokio::time::timeout(DISCARD_TIMEOUT, drain).await;
+        // On timeout, the rest of the body is left unread.
+        let _ = tokio::time::timeout(DRAIN_TIMEOUT, drain).await;
         length
     }
 }
@@ -105,10 +104,10 @@ impl HttpBody for RequestBody {
 pub enum ResponseBody {
     /// A fully buffered body.
     Full {
-        /// The bytes. Taken when they are sent.
+        /// The payload. Empty once it has been sent.
         bytes: Bytes,
         /// Whether trailers with status OK follow.
-        succeeds: bool,
+        has_trailers: bool,
     },
     /// A streaming body.
     Streaming(UnsyncBoxBody<Bytes, Status>),
@@ -124,7 +123,7 @@ impl Default for ResponseBody {
 impl ResponseBody {
     /// A body without trailers: for plain HTTP, or for a failed call, whose status is in the headers.
     pub fn plain(bytes: impl Into<Bytes>) -> Self {
-        Self::Full { bytes: bytes.into(), succeeds: false }
+        Self::Full { bytes: bytes.into(), has_trailers: false }
     }
 
     /// A streaming body.
@@ -132,24 +131,24 @@ impl ResponseBody {
         Self::Streaming(body.boxed_unsync())
     }
 
-    /// The body of a successful call, whose pieces are produced on demand. Each holds a clone of `guard`.
-    pub fn of_pieces(
-        pieces: impl Iterator<Item = Bytes> + Send + 'static,
+    /// The body of a successful call, whose chunks are produced on demand. Each chunk holds a clone of `guard`.
+    pub fn from_chunks(
+        chunks: impl Iterator<Item = Bytes> + Send + 'static,
         guard: impl Clone + Send + 'static,
     ) -> Self {
         let data =
-            pieces.map(move |inner| Bytes::from_owner(WithGuard { inner, _guard: guard.clone() }));
+            chunks.map(move |inner| Bytes::from_owner(WithGuard { inner, _guard: guard.clone() }));
         let frames = data.map(Frame::data).chain([success_trailers()]);
         Self::streaming(StreamBody::new(futures::stream::iter(frames.map(Ok))))
     }
 
     /// Keeps `guard` until the last byte has been sent, or until the client is gone.
     #[must_use]
-    pub fn holding<T: Send + 'static>(self, guard: T) -> Self {
+    pub fn with_guard<T: Send + 'static>(self, guard: T) -> Self {
         match self {
-            Self::Full { bytes, succeeds } => Self::Full {
+            Self::Full { bytes, has_trailers } => Self::Full {
                 bytes: Bytes::from_owner(WithGuard { inner: bytes, _guard: guard }),
-                succeeds,
+                has_trailers,
             },
             Self::Streaming(inner) => Self::streaming(WithGuard { inner, _guard: guard }),
         }
@@ -168,8 +167,8 @@ impl HttpBody for ResponseBody {
             Self::Full { bytes, .. } if !bytes.is_empty() => {
                 Poll::Ready(Some(Ok(Frame::data(std::mem::take(bytes)))))
             }
-            Self::Full { succeeds, .. } if *succeeds => {
-                *succeeds = false;
+            Self::Full { has_trailers, .. } if *has_trailers => {
+                *has_trailers = false;
                 Poll::Ready(Some(Ok(success_trailers())))
             }
             Self::Full { .. } => Poll::Ready(None),
@@ -179,7 +178,7 @@ impl HttpBody for ResponseBody {
 
     fn is_end_stream(&self) -> bool {
         match self {
-            Self::Full { bytes, succeeds } => bytes.is_empty() && !succeeds,
+            Self::Full { bytes, has_trailers } => bytes.is_empty() && !has_trailers,
             Self::Streaming(body) => body.is_end_stream(),
         }
     }
@@ -187,7 +186,7 @@ impl HttpBody for ResponseBody {
     fn size_hint(&self) -> SizeHint {
         match self {
             // gRPC responses have no Content-Length.
-            Self::Full { succeeds: true, .. } => SizeHint::default(),
+            Self::Full { has_trailers: true, .. } => SizeHint::default(),
             Self::Full { bytes, .. } => SizeHint::with_exact(bytes.len() as u64),
             Self::Streaming(body) => body.size_hint(),
         }
@@ -248,7 +247,7 @@ mod tests {
             ResponseBody::plain("0123456789"),
             ResponseBody::streaming(ResponseBody::plain("0123456789")),
         ] {
-            let mut body = body.holding(Arc::clone(&guard));
+            let mut body = body.with_guard(Arc::clone(&guard));
             let frame = body.frame().await.expect("a frame").expect("no error");
             let mut bytes = frame.into_data().expect("data");
             let rest = bytes.split_off(5);

@@ -23,7 +23,7 @@ pub fn failure(status: Status) -> Response<ResponseBody> {
 
 /// The response to a successful call: one framed message, then trailers.
 pub fn success(message: Bytes) -> Response<ResponseBody> {
-    with_body(ResponseBody::Full { bytes: message, succeeds: true })
+    with_body(ResponseBody::Full { bytes: message, has_trailers: true })
 }
 
 /// A gRPC response with this body.
@@ -36,8 +36,8 @@ pub fn with_body(body: ResponseBody) -> Response<ResponseBody> {
 /// Reads the message of a unary call.
 ///
 /// # Errors
-/// `ResourceExhausted` above `bytes_max`, `Internal` for a bad flag, `Unknown` if truncated, `Cancelled` on
-/// disconnect.
+/// `ResourceExhausted` above `bytes_max`, `Internal` for a bad flag, `Unknown` if truncated, `Cancelled` on disconnect.
+/// Return it to the client.
 pub async fn read_message(mut body: RequestBody, bytes_max: usize) -> Result<Bytes, Status> {
     let mut received = BytesMut::new();
     let mut expected = None;
@@ -68,7 +68,7 @@ pub async fn read_message(mut body: RequestBody, bytes_max: usize) -> Result<Byt
             return Ok(received.freeze());
         }
     }
-    // grpc-go's texts.
+    // The error messages match grpc-go's.
     Err(Status::unknown(if received.is_empty() { "EOF" } else { "unexpected EOF" }))
 }
 
@@ -83,7 +83,7 @@ fn status_of(error: BoxError) -> Status {
 /// The length of the message starting at these bytes, or `None` if its prefix is incomplete.
 ///
 /// # Errors
-/// `ResourceExhausted` above `bytes_max`, or `Internal` if the message is compressed or its flag is unknown.
+/// `ResourceExhausted` above `bytes_max`, or `Internal` for a compressed or unknown flag. Return it to the client.
 pub fn message_length(received: &[u8], bytes_max: usize) -> Result<Option<usize>, Status> {
     let Some((flag, length)) = frame::prefix(received) else {
         return Ok(None);
@@ -100,14 +100,14 @@ pub fn message_length(received: &[u8], bytes_max: usize) -> Result<Option<usize>
     }
 }
 
-/// The error for an oversized message, with grpc-go's text.
+/// The error for an oversized message, with grpc-go's wording.
 pub fn too_large(bytes: usize, bytes_max: usize) -> Status {
     Status::resource_exhausted(format!(
         "grpc: received message larger than max ({bytes} vs. {bytes_max})"
     ))
 }
 
-/// The response for an unknown RPC, with grpc-go's text.
+/// The response for an unknown RPC, with grpc-go's wording.
 pub fn unknown_rpc(path: &str) -> Response<ResponseBody> {
     let path = path.trim_start_matches('/');
     let (service, method) = path.rsplit_once('/').unwrap_or((path, ""));
@@ -122,7 +122,7 @@ pub fn unknown_rpc(path: &str) -> Response<ResponseBody> {
 /// Decodes the message of a request.
 ///
 /// # Errors
-/// `Internal`, with grpc-go's text, if the message is malformed.
+/// `Internal`, with grpc-go's wording, if the message is malformed. Return it to the client.
 pub fn decode<Req: Message + Default>(message: &Bytes) -> Result<Req, Status> {
     Req::decode(message.clone())
         .or_else(|_| decode_known_fields(message))
@@ -131,9 +131,6 @@ pub fn decode<Req: Message + Default>(message: &Bytes) -> Result<Req, Status> {
 
 /// Decodes as leniently as Go, which treats a field with the wrong wire type as unknown, whereas prost fails the whole
 /// message. Only used as a fallback.
-///
-/// # Errors
-/// If the bytes are not valid protobuf.
 fn decode_known_fields<Req: Message + Default>(message: &Bytes) -> Result<Req, prost::DecodeError> {
     let mut request = Req::default();
     let mut rest = message.clone();

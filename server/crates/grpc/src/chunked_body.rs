@@ -1,7 +1,7 @@
 //! Hands large responses to the connection in chunks, to avoid head-of-line blocking.
 //!
-//! HTTP/2 streams share the connection's window, and the first one gets as much as it requests. An unchunked list
-//! requests megabytes, so a watch event would have to wait for every list on its connection.
+//! HTTP/2 streams share the connection's flow-control window, first come, first served. An unchunked range response
+//! reserves megabytes of it, so a watch event would wait behind every large response on its connection.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ pub(crate) struct ChunkedBody {
     /// Bytes that were taken from the body and not handed over yet.
     rest: Bytes,
     chunk_bytes: usize,
-    /// Held until the response is complete: see [`super::http2::PingCount`].
+    /// Held until the response is complete: see [`super::http2::PingEnforcer`].
     _open_request: Option<Arc<()>>,
 }
 

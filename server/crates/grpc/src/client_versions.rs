@@ -1,7 +1,6 @@
 //! Counts requests by the API version that clients report.
 //!
-//! Clients control the version string, so its cardinality is bounded. Each thread caches the last version it saw,
-//! which is nearly always the next one too.
+//! Clients control the version string, so the label's cardinality is capped. Each thread caches its last lookup.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -72,7 +71,7 @@ fn counters_of(version: &str) -> &'static ClientVersion {
     added
 }
 
-/// Adds the counters.
+/// Adds `etcd_server_client_requests_total` to a scrape.
 pub fn collect(families: &mut Families) {
     for counters in VERSIONS.read().iter() {
         for (call_type, counter) in [("unary", &counters.unary), ("stream", &counters.stream)] {
@@ -96,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn made_up_versions_do_not_fill_the_memory() {
+    fn version_cardinality_is_bounded() {
         for number in 0..10 * VERSIONS_MAX {
             count(CallType::Unary, Some(&number.to_string()));
         }

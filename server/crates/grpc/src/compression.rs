@@ -25,8 +25,8 @@ const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 const STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const GZIP: HeaderValue = HeaderValue::from_static("gzip");
 
-/// Whether the messages of a call may be compressed.
-pub fn is_announced<B>(request: &Request<B>) -> bool {
+/// Whether the request declares a `grpc-encoding` other than `identity`.
+pub fn is_compressed<B>(request: &Request<B>) -> bool {
     request
         .headers()
         .get(ENCODING)
@@ -211,8 +211,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn compressed_and_plain_messages_come_out_plain() {
-        let compressed = compress(b"hello").expect("memory does not fail");
+    async fn only_compressed_messages_are_decompressed() {
+        let compressed = compress(b"hello").expect("writing to a Vec cannot fail");
         let body =
             [framed(COMPRESSED, &compressed), framed(PLAIN, b"world"), framed(PLAIN, b"")].concat();
         let expected =
@@ -222,7 +222,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_decompression_bomb_is_rejected() {
-        let bomb = compress(&[0; BYTES_MAX + 1]).expect("memory does not fail");
+        let bomb = compress(&[0; BYTES_MAX + 1]).expect("writing to a Vec cannot fail");
         assert!(bomb.len() < BYTES_MAX);
         let error = decompressed(framed(COMPRESSED, &bomb).to_vec()).await;
         assert!(error.is_err_and(|text| text.contains("larger than max 1000")));

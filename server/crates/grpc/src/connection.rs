@@ -25,7 +25,7 @@ use tokio::sync::watch;
 use crate::body::{RequestBody, ResponseBody};
 use crate::chunked_body::ChunkedBody;
 use crate::executor::PollFirst;
-use crate::http2::{FrameStream, PingCount};
+use crate::http2::{FrameStream, PingEnforcer};
 use crate::protocol::{PREFACE, Protocol};
 
 /// Per-stream flow-control window. The default of 64 KiB would stall a 1.5 MiB put many times.
@@ -37,8 +37,8 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(300);
 /// Maximum decoded header size of an HTTP/2 request. Tokens are usually the largest headers. HPACK can expand
 /// thousands of times, so a limit is essential.
 const HEADER_LIST_BYTES_MAX: u32 = 64 * 1024;
-/// etcd's default ping interval. TCP keepalive detects dead connections much sooner, so pings this rare are disabled:
-/// they would cost a lock per request.
+/// etcd's default ping interval. At or above it, server pings are disabled: they cost a lock per request, and TCP
+/// keepalive detects dead connections much sooner.
 const PING_INTERVAL_DEFAULT: Duration = Duration::from_secs(2 * 60 * 60);
 /// grpc-go's default, which etcd uses for `--grpc-keepalive-min-time=0`.
 const GRPC_PING_INTERVAL_MIN: Duration = Duration::from_secs(5 * 60);
@@ -61,9 +61,9 @@ pub enum Traffic {
     Both,
     /// gRPC only, because HTTP has its own ports.
     Grpc,
-    /// HTTP of `--listen-client-http-urls`.
+    /// HTTP only (`--listen-client-http-urls`).
     Http,
-    /// Health and metrics of `--listen-metrics-urls`.
+    /// Health and metrics only (`--listen-metrics-urls`).
     Metrics,
 }
 
@@ -99,7 +99,7 @@ pub struct OverTls;
 
 /// Settings of the listener that accepted a connection.
 pub struct ClientEndpoint {
-    /// The traffic that it serves.
+    /// The traffic that the listener serves.
     pub traffic: Traffic,
     /// The TLS configuration, if TLS is accepted.
     pub tls: Option<ServerTls>,
@@ -123,11 +123,10 @@ pub struct ConnectionOptions {
     pub ping_timeout: Option<Duration>,
 }
 
-/// How HTTP connections behave.
 struct HttpOptions {
     http1: http1::Builder,
     http2: http2::Builder<PollFirst>,
-    /// Minimum interval between client pings. Faster clients are disconnected.
+    /// A client that pings more often than this is disconnected.
     ping_interval_min: Duration,
 }
 
@@ -136,7 +135,7 @@ impl HttpOptions {
         let mut http1 = http1::Builder::new();
         http1
             .timer(TokioTimer::new())
-            // As Go writes them: scripts look for `Content-Type`.
+            // Match Go's header casing, because scripts grep for `Content-Type`.
             .title_case_headers(true)
             .header_read_timeout(HEADER_TIMEOUT);
         let mut http2 = http2::Builder::new(PollFirst);
@@ -174,7 +173,7 @@ async fn peek(stream: &TcpStream) -> io::Result<Option<Protocol>> {
 }
 
 /// Reads enough bytes to detect the protocol, and returns a stream that replays them.
-async fn read_first(mut stream: BoxedStream) -> io::Result<(Protocol, BoxedStream)> {
+async fn detect_protocol(mut stream: BoxedStream) -> io::Result<(Protocol, BoxedStream)> {
     let mut first = Vec::with_capacity(PREFACE.len());
     let protocol = within_header_timeout(async {
         loop {
@@ -238,7 +237,7 @@ impl Serving {
     }
 
     /// Waits until draining starts.
-    pub async fn drained(&self) {
+    pub async fn until_draining(&self) {
         wait_for_drain(&mut self.draining.subscribe()).await;
     }
 
@@ -291,13 +290,13 @@ pub fn serve(
             }
         };
         if let Err(error) = result {
-            tracing::debug!(error, "client connection ended");
+            tracing::debug!(%error, "client connection ended");
         }
     }
     .boxed()
 }
 
-type ConnectionResult = Result<(), String>;
+type ConnectionResult = io::Result<()>;
 
 async fn serve_socket(
     socket: StreamSocket,
@@ -308,7 +307,7 @@ async fn serve_socket(
     if endpoint.insecure
         && let StreamSocket::Tcp(stream, _) = &socket
     {
-        detected = peek(stream).await.map_err(|error| error.to_string())?;
+        detected = peek(stream).await?;
     }
     let (mut stream, remote) = socket.into_stream();
     let protocol = match detected {
@@ -316,8 +315,7 @@ async fn serve_socket(
         None if !endpoint.insecure => Protocol::Tls,
         // A Unix socket, or a client that sends its first bytes one by one.
         None => {
-            let (protocol, rewound) =
-                read_first(stream).await.map_err(|error| error.to_string())?;
+            let (protocol, rewound) = detect_protocol(stream).await?;
             stream = rewound;
             protocol
         }
@@ -338,7 +336,9 @@ async fn serve_tls(
     serving: &Arc<Serving>,
 ) -> ConnectionResult {
     let Some(tls) = &endpoint.tls else {
-        return Err(format!("{remote} uses TLS, which is not enabled on this port"));
+        return Err(io::Error::other(format!(
+            "{remote} uses TLS, which is not enabled on this port"
+        )));
     };
     let Some(AcceptedConnection { stream, common_name }) = tls.accept(stream, remote).await else {
         return Ok(());
@@ -358,7 +358,7 @@ async fn serve_tls(
     let stream: BoxedStream = Box::new(stream);
     let (protocol, stream) = match negotiated {
         Some(protocol) => (protocol, stream),
-        None => read_first(stream).await.map_err(|error| error.to_string())?,
+        None => detect_protocol(stream).await?,
     };
     let remote = remote.socket_address();
     serve_http(stream, protocol, remote, tls_extensions, endpoint, serving).await
@@ -389,11 +389,11 @@ async fn serve_http(
 ) -> ConnectionResult {
     let traffic = endpoint.traffic;
     let options = &serving.options;
-    // As in etcd, where a TLS port that also serves HTTP uses net/http rather than grpc-go, and does not police pings.
-    let counts_pings =
+    // etcd does not limit pings on a TLS port that also serves HTTP, because it uses net/http there, not grpc-go.
+    let enforces_pings =
         protocol == Protocol::Http2 && (tls_extensions.is_none() || traffic == Traffic::Grpc);
-    let pings = counts_pings.then(|| PingCount::new(options.ping_interval_min));
-    let open_requests = pings.as_ref().map(PingCount::open_requests).unwrap_or_default();
+    let pings = enforces_pings.then(|| PingEnforcer::new(options.ping_interval_min));
+    let open_requests = pings.as_ref().map(PingEnforcer::open_requests).unwrap_or_default();
     let shared = Arc::clone(serving);
     let service = service_fn(move |mut request: Request<Incoming>| {
         if let Some(tls_extensions) = &tls_extensions {
@@ -415,15 +415,13 @@ async fn serve_http(
             stream.serve(run(connection, shut_down, draining)).await
         }
         Protocol::Http1 if traffic == Traffic::Grpc => {
-            Err("HTTP/1.1 on a port for gRPC".to_owned())
+            Err(io::Error::other("HTTP/1.1 on a gRPC-only port"))
         }
         // A nested TLS handshake is invalid, and the HTTP/1.1 parser rejects it.
         Protocol::Http1 | Protocol::Tls => {
             let connection = options.http1.serve_connection(TokioIo::new(stream), service);
             let shut_down = http1::UpgradeableConnection::graceful_shutdown;
-            run(connection.with_upgrades(), shut_down, draining)
-                .await
-                .map_err(|error| error.to_string())
+            run(connection.with_upgrades(), shut_down, draining).await.map_err(io::Error::other)
         }
     }
 }

@@ -48,7 +48,6 @@ pub const CODE_NAMES: [&str; CODES] = [
 /// Services whose counters etcd exports from the start. Others appear when they are used.
 const ALWAYS_EXPORTED: [&str; 2] = ["/etcdserverpb.", "/grpc.health.v1."];
 
-/// The counters of an RPC.
 // Aligned to avoid false sharing between threads.
 #[repr(align(128))]
 struct Counters {
@@ -56,7 +55,7 @@ struct Counters {
     started: AtomicU64,
     received_bytes: AtomicU64,
     sent_bytes: AtomicU64,
-    /// Messages; unused for unary calls.
+    /// Message counts, for streaming calls only.
     received: AtomicU64,
     sent: AtomicU64,
     handled: [AtomicU64; CODES],
@@ -119,7 +118,7 @@ impl Counters {
 /// Whether durations of calls are measured: `--metrics=extensive`.
 static EXTENSIVE: AtomicBool = AtomicBool::new(false);
 
-/// Measures the durations of calls from now on.
+/// Enables the call latency histograms (`--metrics=extensive`).
 pub fn measure_durations(histogram_of: impl Fn(&[&str]) -> Histogram) {
     for counters in COUNTERS.iter().filter(|counters| counters.is_always_exported()) {
         counters.handling_seconds.get_or_init(|| histogram_of(&counters.labels()));
@@ -159,12 +158,12 @@ impl CountedCall {
         }
     }
 
-    /// Counts messages from the client; for unary calls only their bytes.
+    /// Counts received messages and bytes. `messages` is ignored for unary calls.
     pub fn received(&self, messages: u64, bytes: usize) {
         self.counters.count_received(messages, bytes);
     }
 
-    /// Counts messages to the client; for unary calls only their bytes.
+    /// Counts sent messages and bytes. `messages` is ignored for unary calls.
     pub fn sent(&self, messages: u64, bytes: usize) {
         if !self.counters.is_unary() {
             self.counters.sent.fetch_add(messages, Ordering::Relaxed);
@@ -348,7 +347,7 @@ fn code_of(trailers: &HeaderMap) -> Code {
     Status::from_header_map(trailers).map_or(Code::Unknown, |status| status.code())
 }
 
-/// Adds the counters of all RPCs.
+/// Adds the counters of all RPCs to a scrape.
 pub fn collect(families: &mut Families) {
     const LABELS: [&str; 3] = ["grpc_type", "grpc_service", "grpc_method"];
     let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
@@ -392,7 +391,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_are_counted_wherever_frames_are_cut() {
+    fn messages_are_counted_across_frame_boundaries() {
         let mut stream = Vec::new();
         for length in [0_u32, 3, 300] {
             stream.push(0);
@@ -411,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_that_is_dropped_counts_as_canceled_and_others_only_once() {
+    fn calls_are_counted_once_and_drop_counts_as_canceled() {
         let headers = HeaderMap::new();
         drop(CountedCall::start(&rpc::WATCH, &headers));
         let mut call = CountedCall::start(&rpc::WATCH, &headers);

@@ -43,20 +43,20 @@ mod tests {
         PollFirst.execute(async move {
             let _ = output_tx.send(input_rx.await);
         });
-        input_tx.send(7).expect("the request waits");
+        input_tx.send(7).expect("the request is pending");
         assert_eq!(output_rx.await.expect("a response"), Ok(7));
     }
 
     #[test]
     fn a_ready_request_completes_inline_without_a_runtime() {
         let done = Arc::new(AtomicBool::new(false));
-        let mark = Arc::clone(&done);
-        PollFirst.execute(async move { mark.store(true, Ordering::Relaxed) });
+        let flag = Arc::clone(&done);
+        PollFirst.execute(async move { flag.store(true, Ordering::Relaxed) });
         assert!(done.load(Ordering::Relaxed));
     }
 
     #[test]
     fn a_panic_is_contained() {
-        PollFirst.execute(async { panic!("on purpose") });
+        PollFirst.execute(async { panic!("injected panic") });
     }
 }

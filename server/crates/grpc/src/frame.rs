@@ -26,7 +26,7 @@ pub fn take_message(received: &mut BytesMut) -> Option<(u8, Bytes)> {
     Some((flag, received.split_to(length).freeze()))
 }
 
-/// Writes flag and length of the message that follows.
+/// Appends a message prefix to `buffer`.
 pub fn put_prefix(flag: u8, length: usize, buffer: &mut BytesMut) {
     buffer.put_u8(flag);
     // No message reaches 4 GiB: requests are limited, and such a response would not fit in memory.

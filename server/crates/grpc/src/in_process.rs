@@ -22,8 +22,8 @@ use crate::frame;
 /// The headers with a client's credentials.
 const CREDENTIAL_HEADERS: [&str; 2] = ["authorization", "token"];
 
-/// Services that can be called.
-pub trait Callee: Clone + Send + Sync + 'static {
+/// A gRPC service that can be called in-process.
+pub trait LocalService: Clone + Send + Sync + 'static {
     /// Handles a call.
     fn handle(&self, request: Request<RequestBody>) -> BoxFuture<'static, Response<ResponseBody>>;
 }
@@ -36,7 +36,7 @@ pub struct Caller<S> {
     extensions: Extensions,
 }
 
-impl<S: Callee> Caller<S> {
+impl<S: LocalService> Caller<S> {
     /// Uses these headers as gRPC metadata, and these extensions as the client's connection data.
     pub fn new(services: S, headers: HeaderMap, extensions: Extensions) -> Self {
         Self { services, headers, extensions }
@@ -91,8 +91,7 @@ pub fn one_message(message: &impl Message) -> Body {
 pub struct Responses {
     body: ResponseBody,
     received: BytesMut,
-    /// The final status, once received.
-    end: Option<Status>,
+    final_status: Option<Status>,
     ended: bool,
 }
 
@@ -103,7 +102,7 @@ impl Responses {
         Self {
             body,
             received: BytesMut::new(),
-            end: Status::from_header_map(&parts.headers),
+            final_status: Status::from_header_map(&parts.headers),
             ended: false,
         }
     }
@@ -142,7 +141,7 @@ impl Stream for Responses {
             if this.ended {
                 return Poll::Ready(None);
             }
-            if let Some(status) = this.end.take() {
+            if let Some(status) = this.final_status.take() {
                 this.ended = true;
                 return Poll::Ready((status.code() != Code::Ok).then_some(Err(status)));
             }
@@ -150,15 +149,15 @@ impl Stream for Responses {
                 Some(Ok(frame)) => match frame.into_data() {
                     Ok(data) => this.received.extend_from_slice(&data),
                     Err(frame) => {
-                        this.end = frame
+                        this.final_status = frame
                             .trailers_ref()
                             .and_then(Status::from_header_map)
                             .or_else(|| Some(Status::unknown("the call ended without a status")));
                     }
                 },
-                Some(Err(status)) => this.end = Some(status),
+                Some(Err(status)) => this.final_status = Some(status),
                 None => {
-                    this.end = Some(Status::unknown("the call ended without a status"));
+                    this.final_status = Some(Status::unknown("the call ended without a status"));
                 }
             }
         }

@@ -11,8 +11,7 @@ use crate::call::failure;
 const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 /// Maximum digits in a timeout, per the gRPC protocol.
 const TIMEOUT_DIGITS_MAX: usize = 8;
-/// A call with a shorter timeout has already expired. Longer timeouts are enforced by the client, as all gRPC clients
-/// do.
+/// A shorter timeout is treated as already expired. Enforcing longer ones is left to the client.
 const TIMEOUT_MIN: Duration = Duration::from_micros(10);
 
 /// The error response for a gRPC request with invalid headers, or `None` if it may proceed.
@@ -108,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn timeouts_are_read_as_by_grpc_go() {
+    fn timeout_parsing_matches_grpc_go() {
         for (text, expected) in [
             ("1n", Ok(Duration::from_nanos(1))),
             ("99999999H", Ok(Duration::from_secs(99_999_999 * 3600))),

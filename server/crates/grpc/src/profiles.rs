@@ -13,7 +13,6 @@ use crate::http_response::{HttpResponse, PLAIN_TEXT, not_found, text};
 pub const PATH: &str = "/debug/pprof/";
 /// The default duration of a CPU profile, as in Go.
 const PROFILE_SECONDS: u64 = 30;
-/// The maximum duration of a CPU profile.
 const PROFILE_SECONDS_MAX: u64 = 3600;
 
 /// Starts sampling allocations for the rest of the process's lifetime.
@@ -34,7 +33,7 @@ pub async fn handle(profile: &str, query: &str) -> HttpResponse {
         "heap" => heap_profile("heap", View::Live).await,
         "allocs" => heap_profile("allocs", View::Allocated).await,
         "goroutine" | "threadcreate" | "block" | "mutex" | "trace" | "symbol" => {
-            text(StatusCode::NOT_IMPLEMENTED, PLAIN_TEXT, "only a Go program has this profile\n")
+            text(StatusCode::NOT_IMPLEMENTED, PLAIN_TEXT, "this profile requires the Go runtime\n")
         }
         _ => not_found(),
     }

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use metastore_proto::MemberId;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::alarm_request::AlarmAction;
 use metastore_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
@@ -43,7 +44,7 @@ fn to_message(&(alarm, member_id): &Alarm) -> AlarmMember {
     AlarmMember { member_id, alarm }
 }
 
-fn types(alarms: &BTreeSet<Alarm>) -> u8 {
+fn type_bits(alarms: &BTreeSet<Alarm>) -> u8 {
     alarms.iter().fold(0, |raised, (alarm, _)| {
         raised
             | match AlarmType::try_from(*alarm) {
@@ -58,7 +59,7 @@ impl Alarms {
     /// Loads the stored alarms.
     ///
     /// # Errors
-    /// [`EngineError`] if the read fails or a row is corrupt.
+    /// [`EngineError`] if the read fails or a row is corrupt. The member must stop.
     pub fn load(reader: &Reader) -> Result<Self, EngineError> {
         let alarms = Self::default();
         alarms.reload(reader)?;
@@ -68,12 +69,12 @@ impl Alarms {
     /// Reloads the alarms after a snapshot was installed.
     ///
     /// # Errors
-    /// [`EngineError`] if the read fails or a row is corrupt.
+    /// [`EngineError`] if the read fails or a row is corrupt. The member must stop.
     pub fn reload(&self, reader: &Reader) -> Result<(), EngineError> {
         let mut alarms = BTreeSet::new();
         for (key, _) in reader.scan_rows(Table::Alarms, b"")? {
             let alarm = AlarmMember::decode(key).map_err(|error| {
-                EngineError::Corrupt(format!("a stored alarm is damaged ({error})"))
+                EngineError::Corrupt(format!("a stored alarm is corrupt ({error})"))
             })?;
             alarms.insert((alarm.alarm, alarm.member_id));
         }
@@ -82,7 +83,7 @@ impl Alarms {
     }
 
     fn replace(&self, alarms: BTreeSet<Alarm>) {
-        self.raised.store(types(&alarms), Ordering::Relaxed);
+        self.raised.store(type_bits(&alarms), Ordering::Relaxed);
         self.current.store(Arc::new(alarms));
     }
 
@@ -97,16 +98,16 @@ impl Alarms {
     }
 
     /// Whether this alarm is raised for this member.
-    pub fn is_raised(&self, alarm: AlarmType, member: u64) -> bool {
-        self.current.load().contains(&(alarm as i32, member))
+    pub fn is_raised(&self, alarm: AlarmType, member: MemberId) -> bool {
+        self.current.load().contains(&(alarm as i32, member.0))
     }
 
-    /// Whether any member raised `CORRUPT`; cheap.
+    /// Whether any member raised `CORRUPT`. Costs one atomic load.
     pub fn is_corrupt(&self) -> bool {
         self.raised.load(Ordering::Relaxed) & CORRUPT != 0
     }
 
-    /// Whether any member raised `NOSPACE`; cheap.
+    /// Whether any member raised `NOSPACE`. Costs one atomic load.
     pub fn is_full(&self) -> bool {
         self.raised.load(Ordering::Relaxed) & NO_SPACE != 0
     }
@@ -117,7 +118,7 @@ impl Alarms {
         if raised == 0 {
             return None;
         }
-        let changes = matches!(
+        let is_write = matches!(
             request,
             Request::Put(_)
                 | Request::DeleteRange(_)
@@ -126,15 +127,15 @@ impl Alarms {
                 | Request::LeaseGrant(_)
                 | Request::LeaseRevoke(_)
         );
-        if raised & CORRUPT != 0 && changes {
+        if raised & CORRUPT != 0 && is_write {
             return Some(EtcdError::Corrupt);
         }
-        let grows = match request {
+        let needs_space = match request {
             Request::Put(_) | Request::LeaseGrant(_) => true,
             Request::Txn(txn) => quota::txn_cost(txn) > 0,
             _ => false,
         };
-        (raised & NO_SPACE != 0 && grows).then_some(EtcdError::NoSpace)
+        (raised & NO_SPACE != 0 && needs_space).then_some(EtcdError::NoSpace)
     }
 
     /// Applies an alarm request and returns the affected alarms.

@@ -116,7 +116,7 @@ impl Keyspace {
                     let identity = self.identify(credentials).await?;
                     let state = self.auth().state();
                     state.check_command(identity.as_ref(), &*self.reader(), request)?;
-                    let done = match self.source()?.execute(request.clone()).await {
+                    let result = match self.source()?.execute(request.clone()).await {
                         // The source rejected the write. If our own cutover raised the alarm, retry once it is over.
                         Err(RequestError::Etcd(EtcdError::Corrupt)) => {
                             self.replication.linearize().await?;
@@ -130,9 +130,9 @@ impl Keyspace {
                             tokio::time::sleep(ALARM_RETRY_DELAY).await;
                             continue;
                         }
-                        done => done?,
+                        result => result?,
                     };
-                    return self.respond_when_mirrored(request, done).await;
+                    return self.respond_when_mirrored(request, result).await;
                 }
             }
         }
@@ -236,8 +236,8 @@ impl Keyspace {
     /// The active alarms of the authoritative cluster.
     ///
     /// # Errors
-    /// `request timed out` without a quorum, or the source's error while mirroring.
-    pub async fn handle_alarm(
+    /// `request timed out` without a quorum, or the source's error while mirroring. Safe to retry.
+    pub async fn list_alarms(
         &self,
         request: AlarmRequest,
     ) -> Result<Vec<AlarmMember>, RequestError> {
@@ -249,8 +249,8 @@ impl Keyspace {
         Ok(self.state.alarms.list(request.alarm))
     }
 
-    /// Proposes a background maintenance command. Returns false if that is the source cluster's job.
-    pub(crate) async fn maintain(&self, request: Request) -> Result<bool, RequestError> {
+    /// Proposes a background maintenance command. Skips it and returns false while mirroring.
+    pub(crate) async fn propose_maintenance(&self, request: Request) -> Result<bool, RequestError> {
         if self.is_mirroring() {
             return Ok(false);
         }
@@ -272,7 +272,7 @@ impl Keyspace {
             return Ok(());
         }
         // Raise no alarm, so that writes resume as soon as there is disk space again.
-        if self.state.space.disks_are_full.load(Ordering::Relaxed) {
+        if self.state.space.quorum_lacks_space.load(Ordering::Relaxed) {
             return Err(EtcdError::NoSpace.into());
         }
         if self.state.space.has_room_for(cost) {
@@ -288,7 +288,7 @@ impl Keyspace {
     }
 }
 
-/// The changes to replay here after the source has applied `request`, because no watch reports them.
+/// The lease, compaction and auth changes of a forwarded request. Watches do not report these, so they are replayed.
 fn changes_to_replay(request: Request) -> Vec<MirrorBatch> {
     let mut batch = MirrorBatch::default();
     match request {
@@ -310,8 +310,8 @@ fn changes_to_replay(request: Request) -> Vec<MirrorBatch> {
     vec![batch]
 }
 
-/// Translates a request into the requests to send to etcd. UserAdd accepts no password hash, so it takes a second
-/// request. We apply the same two here, because each increments the auth revision.
+/// Translates a request for the source etcd. Its UserAdd accepts no password hash, so a UserChangePassword follows.
+/// This cluster applies both requests too, to keep the auth revisions equal.
 pub fn source_requests(request: Request) -> Vec<Request> {
     match request {
         Request::AuthUserAdd(user) if !user.password_hash.is_empty() => {

@@ -14,7 +14,6 @@ use crate::Keyspace;
 
 /// The maximum interval between periodic compactions.
 const PERIODIC_INTERVAL_MAX: Duration = Duration::from_secs(3600);
-/// How often the revision is sampled per interval.
 const SAMPLES_PER_INTERVAL: u32 = 10;
 /// The interval between compactions in `revision` mode.
 const REVISION_INTERVAL: Duration = Duration::from_secs(300);
@@ -42,7 +41,7 @@ struct Periodic {
     compacted: i64,
     succeeded_at: Duration,
     /// The time from `succeeded_at` until the next compaction.
-    wait: Duration,
+    delay: Duration,
 }
 
 impl Periodic {
@@ -52,7 +51,7 @@ impl Periodic {
             revisions: VecDeque::new(),
             compacted: 0,
             succeeded_at: Duration::ZERO,
-            wait: period,
+            delay: period,
         }
     }
 
@@ -80,14 +79,14 @@ impl Periodic {
     /// The revision to compact to, if a compaction is due at `now`.
     fn due(&mut self, now: Duration) -> Option<i64> {
         let revision = *self.revisions.front()?;
-        if now.saturating_sub(self.succeeded_at) < self.wait || revision == self.compacted {
+        if now.saturating_sub(self.succeeded_at) < self.delay || revision == self.compacted {
             return None;
         }
-        self.wait = self.interval();
+        self.delay = self.interval();
         Some(revision)
     }
 
-    fn done(&mut self, revision: i64, now: Duration) {
+    fn record_success(&mut self, revision: i64, now: Duration) {
         self.compacted = revision;
         self.succeeded_at = now;
     }
@@ -127,7 +126,7 @@ async fn run_periodic(keyspace: &Keyspace, period: Duration) {
         let started_at = started.elapsed();
         match compact(keyspace, revision).await {
             Ok(()) => {
-                compactor.done(revision, started.elapsed());
+                compactor.record_success(revision, started.elapsed());
                 tracing::info!(
                     revision,
                     "compact-period" = ?period,
@@ -185,7 +184,7 @@ async fn run_by_revision(keyspace: &Keyspace, retention: i64) {
 
 async fn compact(keyspace: &Keyspace, revision: i64) -> Result<(), RequestError> {
     let request = Request::Compaction(CompactionRequest { revision, physical: false });
-    match keyspace.maintain(request).await {
+    match keyspace.propose_maintenance(request).await {
         // The store is already compacted past this revision.
         Ok(_) | Err(RequestError::Etcd(EtcdError::Compacted)) => Ok(()),
         Err(error) => Err(error),
@@ -207,7 +206,7 @@ mod tests {
             compactor.sample(i64::from(sample) + 1);
             let now = interval * (sample + 1);
             if let Some(revision) = compactor.due(now) {
-                compactor.done(revision, now);
+                compactor.record_success(revision, now);
                 compacted.push((sample + 1, revision));
             }
         }
@@ -234,7 +233,7 @@ mod tests {
             compactor.sample(7);
         }
         assert_eq!(compactor.due(10 * MINUTE), Some(7));
-        compactor.done(7, 10 * MINUTE);
+        compactor.record_success(7, 10 * MINUTE);
         assert_eq!(compactor.due(60 * MINUTE), None);
     }
 

@@ -16,14 +16,14 @@ use tokio::sync::watch;
 const STEPS_PER_BATCH: usize = 10;
 /// How many recent compaction hashes are retained; etcd's `hashStorageMaxSize`.
 const HASHES_MAX: usize = 10;
-/// Compactions of larger stores are not hashed: a hash reads everything, a compaction only what changed. Reading this
-/// much takes a few hundred milliseconds.
+/// Above this store size, compactions are not hashed, because hashing scans the whole store. A scan of this size takes
+/// a few hundred milliseconds.
 const HASHED_BYTES_MAX: u64 = 64 << 20;
 
 /// State shared with the compaction thread: pending work, progress, and the hashes that etcd would have computed.
 pub struct Compaction {
-    work: Mutex<Work>,
-    woken: Condvar,
+    work: Mutex<WorkQueue>,
+    wakeup: Condvar,
     finished: watch::Sender<i64>,
     hashes: Mutex<BTreeMap<i64, CompactionHash>>,
 }
@@ -38,7 +38,7 @@ pub struct CompactionHash {
 }
 
 #[derive(Default)]
-struct Work {
+struct WorkQueue {
     pending: bool,
     closed: bool,
     /// Compactions waiting to be hashed, as (previous revision, revision).
@@ -49,7 +49,7 @@ impl Default for Compaction {
     fn default() -> Self {
         Self {
             work: Mutex::default(),
-            woken: Condvar::new(),
+            wakeup: Condvar::new(),
             finished: watch::Sender::new(0),
             hashes: Mutex::default(),
         }
@@ -71,12 +71,12 @@ impl Compaction {
         self.hashes.lock().get(&revision).copied()
     }
 
-    /// Drops the queued hashes before a snapshot replaces the store: its sender may already have deleted the records.
+    /// Cancels pending hashes before a snapshot is installed, because it may lack the revisions that they cover.
     pub fn clear_queued_hashes(&self) {
         self.work.lock().unhashed.clear();
     }
 
-    /// Hashes the compactions up to `visible`, which `reader` sees.
+    /// Hashes the queued compactions up to `visible`, the compact revision of `reader`.
     fn hash_up_to(&self, reader: &Reader, visible: i64) -> Result<(), EngineError> {
         loop {
             let next = {
@@ -104,13 +104,13 @@ impl Compaction {
     /// Wakes the compaction thread.
     pub fn wake(&self) {
         self.work.lock().pending = true;
-        self.woken.notify_one();
+        self.wakeup.notify_one();
     }
 
     /// Stops the thread after its current step.
     pub fn close(&self) {
         self.work.lock().closed = true;
-        self.woken.notify_one();
+        self.wakeup.notify_one();
     }
 
     /// Waits until the compaction at `revision` has physically finished on this member.
@@ -128,7 +128,7 @@ impl Compaction {
         update_size: impl Fn(),
         batch_revisions: usize,
         sleep_interval: Duration,
-        fatal: impl Fn(String),
+        on_fatal_error: impl Fn(String),
     ) {
         let step_revisions = batch_revisions.div_ceil(STEPS_PER_BATCH);
         let sleep_interval = sleep_interval / STEPS_PER_BATCH as u32;
@@ -144,20 +144,20 @@ impl Compaction {
                 let visible = reader.compact_revision();
                 let hashed = self.hash_up_to(&reader, visible);
                 let delete = || reader.collect_garbage_step_up_to(visible, step_revisions);
-                let more = match hashed.and_then(|()| delete()) {
-                    Ok(more) => more,
+                let has_more = match hashed.and_then(|()| delete()) {
+                    Ok(has_more) => has_more,
                     Err(error) => {
-                        fatal(format!("compaction failed: {error}"));
+                        on_fatal_error(format!("compaction failed: {error}"));
                         return;
                     }
                 };
                 METRICS
                     .compaction_pause_milliseconds
                     .observe(step_started.elapsed().as_millis() as f64);
-                if !more || step.is_multiple_of(STEPS_PER_BATCH) {
+                if !has_more || step.is_multiple_of(STEPS_PER_BATCH) {
                     update_size();
                 }
-                if !more {
+                if !has_more {
                     METRICS
                         .compaction_total_milliseconds
                         .observe(started.elapsed().as_millis() as f64);
@@ -186,12 +186,12 @@ impl Compaction {
         match sleep_interval {
             Some(sleep_interval) => {
                 if !work.closed {
-                    self.woken.wait_for(&mut work, sleep_interval);
+                    self.wakeup.wait_for(&mut work, sleep_interval);
                 }
             }
             None => {
                 while !work.pending && !work.closed {
-                    self.woken.wait(&mut work);
+                    self.wakeup.wait(&mut work);
                 }
                 work.pending = false;
             }

@@ -6,8 +6,8 @@
 //!                     └──── reads ────► State ◄──── Batch ───────────┘
 //! ```
 //!
-//! [`State`] is the state machine, and [`Keyspace`] serves requests on top of it. A member hosts the keyspace, which
-//! knows nothing of membership, sockets or files.
+//! [`State`] is the state machine, and [`Keyspace`] serves requests on top of it. Membership, sockets and files are
+//! handled by the member that hosts the keyspace.
 
 pub mod alarms;
 pub mod auth;
@@ -27,13 +27,13 @@ mod state;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use metastore_proto::RequestError;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::alarm_request::AlarmAction;
 use metastore_proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmType, HashKvResponse, ResponseHeader,
 };
 use metastore_proto::internal::command::Request;
+use metastore_proto::{MemberId, RequestError};
 use metastore_replication::{APPLY_BACKLOG_ENTRIES_MAX, Replication};
 use metastore_store::{CommandResponse, HashKv, MirrorError, Reader};
 use metastore_telemetry::log::Level;
@@ -216,7 +216,7 @@ impl Keyspace {
         let _ = self.source.set(source);
     }
 
-    /// A reader of the published state.
+    /// A reader of the applied state.
     pub fn reader(&self) -> Arc<Reader> {
         self.state.reader()
     }
@@ -230,7 +230,7 @@ impl Keyspace {
     pub fn header_at(&self, revision: i64) -> ResponseHeader {
         ResponseHeader {
             cluster_id: self.cluster_id,
-            member_id: self.replication.member_id,
+            member_id: self.replication.member_id.0,
             revision,
             raft_term: self.state.mirror.term(self.replication.term()),
         }
@@ -255,7 +255,7 @@ impl Keyspace {
         proposal: P,
         credentials: &Credentials,
     ) -> Result<P::Response, RequestError> {
-        self.execute(proposal.into_request(), credentials).await.map(P::read)
+        self.execute(proposal.into_request(), credentials).await.map(P::extract_response)
     }
 
     /// Proposes a request to this cluster's own log, even while mirroring.
@@ -327,7 +327,7 @@ impl Keyspace {
     /// temporarily. So this first catches up and finishes any pending compaction.
     ///
     /// # Errors
-    /// `request timed out` while the member is catching up, or a proposal error.
+    /// `request timed out` while the member is catching up, or a proposal error. Retrying is safe.
     pub async fn raise_no_space_if_full(&self, cost: u64) -> Result<bool, RequestError> {
         let member = self.replication.member_id;
         if self.state.alarms.is_raised(AlarmType::Nospace, member) {
@@ -354,22 +354,26 @@ impl Keyspace {
     ///
     /// # Errors
     /// A proposal error, such as `request timed out`. Retrying is safe.
-    pub async fn raise_alarm(&self, alarm: AlarmType, member: u64) -> Result<(), RequestError> {
+    pub async fn raise_alarm(
+        &self,
+        alarm: AlarmType,
+        member: MemberId,
+    ) -> Result<(), RequestError> {
         if self.state.alarms.is_raised(alarm, member) {
             return Ok(());
         }
         let request = Request::Alarm(AlarmRequest {
             action: AlarmAction::Activate as i32,
-            member_id: member,
+            member_id: member.0,
             alarm: alarm as i32,
         });
-        if self.maintain(request).await? {
+        if self.propose_maintenance(request).await? {
             let alarm = alarm.as_str_name();
             event(Level::Error, format!("Alarm {alarm} raised for {member:x}"));
         } else {
             tracing::warn!(
                 ?alarm,
-                "the mirror needs attention, but alarms are not raised on the source cluster"
+                "alarm condition detected, but no alarm is raised while this cluster is a mirror"
             );
         }
         Ok(())

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The initial estimate of the size of a key-value pair.
-const FIRST_BYTES_PER_KEY: u64 = 256;
+const INITIAL_BYTES_PER_KEY: u64 = 256;
 
 /// Identifies the client that usage is charged to.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -51,10 +51,10 @@ pub struct ClientLimits {
 impl ClientLimits {
     /// Creates limits on watches, streams and bytes, where 0 means unlimited. Returns `None` if all are 0.
     pub fn new(max: [u64; RESOURCES]) -> Option<Arc<Self>> {
-        (max != [0; RESOURCES]).then(|| Arc::new(Self::with(max)))
+        (max != [0; RESOURCES]).then(|| Arc::new(Self::with_max(max)))
     }
 
-    fn with(max: [u64; RESOURCES]) -> Self {
+    fn with_max(max: [u64; RESOURCES]) -> Self {
         Self { max, used: Mutex::default() }
     }
 
@@ -93,7 +93,7 @@ impl Reservation {
     /// Reserves `amount` more.
     ///
     /// # Errors
-    /// `too many requests` if the client would exceed its limit.
+    /// `too many requests` if the client would exceed its limit. It should back off and retry.
     pub fn grow(&mut self, amount: u64) -> Result<(), EtcdError> {
         let resource = self.resource as usize;
         let max = self.limits.max[resource];
@@ -156,22 +156,22 @@ fn kib(bytes: u64) -> u32 {
 impl ListBudget {
     /// Creates a budget of `max_bytes`. Returns `None` for 0, which means unlimited.
     pub fn new(max_bytes: u64) -> Option<Self> {
-        (max_bytes > 0).then(|| Self::with(max_bytes))
+        (max_bytes > 0).then(|| Self::with_max(max_bytes))
     }
 
-    fn with(max_bytes: u64) -> Self {
+    fn with_max(max_bytes: u64) -> Self {
         let max_kib = kib(max_bytes).max(1);
         Self {
             free_kib: Arc::new(Semaphore::new(max_kib as usize)),
             max_kib,
-            bytes_per_key: AtomicU64::new(FIRST_BYTES_PER_KEY),
+            bytes_per_key: AtomicU64::new(INITIAL_BYTES_PER_KEY),
         }
     }
 
     /// Waits until there is room for `keys` pairs. A read that exceeds the budget waits until it can run alone.
     pub async fn reserve(&self, keys: u64, bytes_per_key: u64) -> Option<ListReservation> {
-        let learned = self.bytes_per_key.load(Ordering::Relaxed);
-        let bytes = keys.saturating_mul(learned.max(bytes_per_key));
+        let estimate = self.bytes_per_key.load(Ordering::Relaxed);
+        let bytes = keys.saturating_mul(estimate.max(bytes_per_key));
         let permits = kib(bytes).clamp(1, self.max_kib);
         // The semaphore is never closed.
         Arc::clone(&self.free_kib).acquire_many_owned(permits).await.ok()
@@ -179,15 +179,16 @@ impl ListBudget {
 
     /// Resizes a reservation to the actual response size if there is room, and updates the estimate.
     pub fn adjust(&self, reservation: &mut ListReservation, keys: u64, bytes: u64) {
-        if let Some(each) = bytes.checked_div(keys) {
+        if let Some(average) = bytes.checked_div(keys) {
             let before = self.bytes_per_key.load(Ordering::Relaxed);
-            let now = (before * 3 + each.max(1)).div_ceil(4);
-            self.bytes_per_key.store(now, Ordering::Relaxed);
+            let updated = (before * 3 + average.max(1)).div_ceil(4);
+            self.bytes_per_key.store(updated, Ordering::Relaxed);
         }
-        let (has, needs) = (reservation.num_permits(), kib(bytes).clamp(1, self.max_kib) as usize);
-        if has > needs {
-            drop(reservation.split(has - needs));
-        } else if let Ok(more) = u32::try_from(needs - has)
+        let (held, needed) =
+            (reservation.num_permits(), kib(bytes).clamp(1, self.max_kib) as usize);
+        if held > needed {
+            drop(reservation.split(held - needed));
+        } else if let Ok(more) = u32::try_from(needed - held)
             && let Ok(more) = Arc::clone(&self.free_kib).try_acquire_many_owned(more)
         {
             reservation.merge(more);
@@ -205,30 +206,29 @@ mod tests {
 
     #[test]
     fn limits_are_per_client_and_released_on_drop() {
-        let limits = Arc::new(ClientLimits::with([2, 0, 100]));
+        let limits = Arc::new(ClientLimits::with_max([2, 0, 100]));
         let (one, two) = (client(1), client(2));
         let mut watches = limits.reservation(one.clone(), Resource::Watches);
-        watches.grow(1).expect("the first");
-        watches.grow(1).expect("the second");
+        watches.grow(1).expect("below the limit");
+        watches.grow(1).expect("at the limit");
         assert_eq!(watches.grow(1), Err(EtcdError::RequestTooManyRequests));
         limits.reserve(&two, Resource::Watches, 1).expect("another client");
         watches.shrink(1);
         watches.grow(1).expect("one was released");
         drop(watches);
         assert!(limits.used.lock().is_empty());
-        // No limit for streams.
         let _streams = limits.reserve(&one, Resource::Streams, 1000).expect("no limit");
         // An oversized request is admitted if the client holds nothing else.
-        let large = limits.reserve(&one, Resource::Bytes, 500).expect("nothing else");
-        limits.reserve(&one, Resource::Bytes, 1).expect_err("something else");
+        let large = limits.reserve(&one, Resource::Bytes, 500).expect("nothing else is reserved");
+        limits.reserve(&one, Resource::Bytes, 1).expect_err("over the limit");
         drop(large);
         limits.reserve(&one, Resource::Bytes, 1).expect("free again");
     }
 
     #[tokio::test]
     async fn lists_wait_for_budget_and_update_the_size_estimate() {
-        let budget = ListBudget::with(100 * 1024);
-        let mut first = budget.reserve(60, 1024).await.expect("room");
+        let budget = ListBudget::with_max(100 * 1024);
+        let mut first = budget.reserve(60, 1024).await.expect("within budget");
         assert_eq!(first.num_permits(), 60);
         let waiting = budget.reserve(60, 1024);
         tokio::pin!(waiting);
@@ -236,14 +236,14 @@ mod tests {
         budget.adjust(&mut first, 60, 60 * 512);
         assert_eq!(budget.bytes_per_key.load(Ordering::Relaxed), 320);
         assert_eq!(first.num_permits(), 30);
-        let second = waiting.await.expect("room");
+        let second = waiting.await.expect("within budget");
         assert_eq!(second.num_permits(), 60);
         drop((first, second));
-        let learned = budget.reserve(32, 1).await.expect("room");
-        assert_eq!(learned.num_permits(), 10);
-        drop(learned);
+        let reservation = budget.reserve(32, 1).await.expect("within budget");
+        assert_eq!(reservation.num_permits(), 10);
+        drop(reservation);
         // An oversized read takes the whole budget.
-        let all = budget.reserve(1 << 40, 1).await.expect("room");
+        let all = budget.reserve(1 << 40, 1).await.expect("within budget");
         assert_eq!(all.num_permits(), 100);
     }
 }

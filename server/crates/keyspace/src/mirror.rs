@@ -21,7 +21,7 @@ use metastore_proto::internal::command::Request;
 use metastore_proto::internal::cutover_step::Step;
 use metastore_proto::internal::mirror_state::Stage;
 use metastore_proto::internal::{CutoverStep, MirrorBatch, MirrorHealth, MirrorState as Record};
-use metastore_proto::{LogIndex, RequestError, Term};
+use metastore_proto::{LogIndex, MemberId, RequestError, Term};
 use metastore_replication::LEADERLESS_ELECTIONS_MAX;
 use metastore_store::engine::{EngineError, Table};
 use metastore_store::{Applier, Reader};
@@ -35,7 +35,7 @@ pub use self::stall::Stall;
 use self::stall::StallDetector;
 use crate::Keyspace;
 
-/// The row of `meta` that holds the record.
+/// The key of the persisted mirror state in the `meta` table.
 const MIRROR_ROW: &[u8] = b"server/following";
 
 /// The initial `meta` row of a mirror just seeded from a cluster in Raft term `term`.
@@ -58,22 +58,21 @@ pub struct MirrorTracker {
     direct_writers: Mutex<DirectWriters>,
     /// Revisions of the writes that this member has forwarded but not yet reported to the other members.
     pub(crate) forwarded: Mutex<Vec<i64>>,
-    /// Whether the mirror is keeping up.
     stall_detector: StallDetector,
-    /// The last member that offered to lead.
-    candidate: watch::Sender<u64>,
+    /// The last member that requested a leadership transfer because it can reach the source.
+    candidate: watch::Sender<MemberId>,
     /// The source endpoint that members should try last, or empty.
     busy_endpoint: ArcSwap<String>,
-    /// The last log index at startup. Leader reports up to it are stale.
-    replayed: Option<LogIndex>,
+    /// The last log index at startup. Health reports up to this index are stale, and are ignored.
+    startup_index: Option<LogIndex>,
 }
 
 impl MirrorTracker {
-    /// Loads the stored record. `replayed` is the last log index at startup.
+    /// Loads the stored record. `startup_index` is the last log index at startup.
     ///
     /// # Errors
-    /// [`EngineError`] if the read fails or the row is corrupt.
-    pub fn load(reader: &Reader, replayed: Option<LogIndex>) -> Result<Self, EngineError> {
+    /// [`EngineError`] if the read fails or the row is corrupt. The member must stop.
+    pub fn load(reader: &Reader, startup_index: Option<LogIndex>) -> Result<Self, EngineError> {
         let mirror = Self {
             record: ArcSwap::default(),
             is_mirroring: AtomicBool::new(false),
@@ -85,7 +84,7 @@ impl MirrorTracker {
             stall_detector: StallDetector::default(),
             candidate: watch::Sender::default(),
             busy_endpoint: ArcSwap::default(),
-            replayed,
+            startup_index,
         };
         mirror.reload(reader)?;
         Ok(mirror)
@@ -94,7 +93,7 @@ impl MirrorTracker {
     /// Reloads the record after a snapshot was installed.
     ///
     /// # Errors
-    /// [`EngineError`] if the read fails or the row is corrupt.
+    /// [`EngineError`] if the read fails or the row is corrupt. The member must stop.
     pub fn reload(&self, reader: &Reader) -> Result<(), EngineError> {
         let row = reader.get_row(Table::Meta, MIRROR_ROW)?;
         let record = row.map(Record::decode).transpose().map_err(|error| {
@@ -126,8 +125,8 @@ impl MirrorTracker {
         self.stall_detector.evaluate(record.as_ref().as_ref(), std::time::Instant::now());
     }
 
-    /// Subscribes to members that offer to lead because they can reach the source.
-    pub fn candidates(&self) -> watch::Receiver<u64> {
+    /// Subscribes to leadership transfer requests from members that can reach the source.
+    pub fn candidates(&self) -> watch::Receiver<MemberId> {
         self.candidate.subscribe()
     }
 
@@ -146,7 +145,7 @@ impl MirrorTracker {
         self.is_authoritative.load(Ordering::Acquire)
     }
 
-    /// The stored record, or `None` if this cluster has never been a mirror.
+    /// The persisted mirror state, or `None` if this cluster has never been a mirror.
     pub fn record(&self) -> Option<Record> {
         Option::clone(&self.record.load())
     }
@@ -156,8 +155,8 @@ impl MirrorTracker {
         self.record.load().as_ref().as_ref().map(Record::stage)
     }
 
-    /// Maps our `local_term` Raft term to the term that clients see. That must never decrease for the same cluster id, or
-    /// some clients would reject this cluster.
+    /// Maps the local Raft term to the term in response headers, which must never decrease for the same cluster id.
+    /// Otherwise some clients would reject this cluster.
     pub fn term(&self, Term(local_term): Term) -> u64 {
         match &**self.record.load() {
             None => local_term,
@@ -179,10 +178,10 @@ impl MirrorTracker {
     }
 
     /// Waits until a condition on the record holds.
-    pub(crate) async fn until(&self, is_reached: impl Fn() -> bool + Send) {
+    pub(crate) async fn until(&self, condition: impl Fn() -> bool + Send) {
         let mut changed = self.changed.subscribe();
         // Cannot fail: `self` owns the sender.
-        let _ = changed.wait_for(|()| is_reached()).await;
+        let _ = changed.wait_for(|()| condition()).await;
     }
 
     /// Records the revision that readers now see.
@@ -203,12 +202,12 @@ impl MirrorTracker {
         };
         tokio::select! {
             biased;
-            here = published.wait_for(|published| *published >= revision) => here.is_ok(),
+            reached = published.wait_for(|published| *published >= revision) => reached.is_ok(),
             () = self.until(is_too_late) => false,
         }
     }
 
-    /// The last direct write, if there was one in the past minute.
+    /// The last write that bypassed this cluster and went directly to the source, if within the past minute.
     pub fn last_direct_write(&self) -> Option<DirectWrite> {
         self.direct_writers.lock().last(std::time::Instant::now())
     }
@@ -224,7 +223,7 @@ impl MirrorTracker {
         self.direct_writers.lock().record(mirrored, forwarded, now);
     }
 
-    /// Applies the status in the entry at `index`: the leader's report, the busy endpoint, and any offer to lead.
+    /// Applies the health report, busy endpoint and leadership transfer request of the entry at `index`.
     pub(crate) fn record_status(
         &self,
         applier: &mut Applier,
@@ -232,7 +231,7 @@ impl MirrorTracker {
         index: LogIndex,
     ) {
         if batch.candidate != 0 {
-            self.candidate.send_replace(batch.candidate);
+            self.candidate.send_replace(MemberId(batch.candidate));
         }
         if let Some(endpoint) = &batch.busy_endpoint {
             self.busy_endpoint.store(Arc::new(endpoint.clone()));
@@ -244,7 +243,7 @@ impl MirrorTracker {
             let permanent_error = problem.clone();
             let record = Record { permanent_error, ..record };
             self.write(applier, record);
-        } else if Some(index) > self.replayed {
+        } else if Some(index) > self.startup_index {
             self.stall_detector.record_report(problem.clone(), std::time::Instant::now());
             self.check_for_stall();
         }
@@ -279,7 +278,7 @@ impl MirrorTracker {
             }
             None => return false,
         };
-        let is_next = match (record.stage(), step.step()) {
+        let is_valid_transition = match (record.stage(), step.step()) {
             (Stage::Mirroring, Step::Begin) => !step.is_rollback,
             (Stage::Authoritative, Step::Begin) => step.is_rollback,
             (Stage::CuttingOver, Step::Abort) => record.cutover_id == step.cutover_id,
@@ -288,7 +287,7 @@ impl MirrorTracker {
             }
             _ => false,
         };
-        if !is_next {
+        if !is_valid_transition {
             return false;
         }
         if step.step() == Step::Begin {
@@ -351,7 +350,7 @@ impl Keyspace {
     /// not complete here.
     ///
     /// # Errors
-    /// [`RequestError::Unavailable`] if the stall is permanent or outlasts the request timeout.
+    /// [`RequestError::Unavailable`] if the stall is permanent or outlasts the request timeout. Safe to retry.
     pub async fn until_caught_up(&self) -> Result<(), RequestError> {
         let mirror = &self.state.mirror;
         let mut stall = mirror.stall_detector.watch();

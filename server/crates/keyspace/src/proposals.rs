@@ -23,7 +23,7 @@ pub trait Proposal {
     ///
     /// # Panics
     /// If the output belongs to another kind of request, which the apply thread never produces.
-    fn read(output: CommandOutput) -> Self::Response;
+    fn extract_response(output: CommandOutput) -> Self::Response;
 }
 
 macro_rules! store_proposals {
@@ -35,7 +35,7 @@ macro_rules! store_proposals {
                 Request::$variant(self)
             }
 
-            fn read(output: CommandOutput) -> $response {
+            fn extract_response(output: CommandOutput) -> $response {
                 match output {
                     CommandOutput::Store(CommandResponse::$variant(response)) => response,
                     other => unreachable!("unexpected response to {}: {other:?}", stringify!($variant)),
@@ -63,7 +63,7 @@ impl Proposal for AlarmRequest {
         Request::Alarm(self)
     }
 
-    fn read(output: CommandOutput) -> Vec<AlarmMember> {
+    fn extract_response(output: CommandOutput) -> Vec<AlarmMember> {
         match output {
             CommandOutput::Alarms(alarms) => alarms,
             other => unreachable!("unexpected response to Alarm: {other:?}"),

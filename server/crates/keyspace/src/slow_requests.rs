@@ -102,8 +102,8 @@ impl Excerpt {
     }
 }
 
-/// Logs a slow unary call. `request` is `None` if it was not retained, `response` if the call failed or its response
-/// is not available.
+/// Logs a slow unary call. `request` is `None` if it was not retained. `response` is `None` if the call failed or its
+/// response is not available.
 #[cold]
 pub fn warn_slow_unary<A: Message + 'static>(
     path: &str,
@@ -163,13 +163,13 @@ fn text_of(name: &str, message: &impl Message) -> String {
     text(descriptors::message(name), &message.encode_to_vec())
 }
 
-/// Formats the fields that are set: `key:"a" lease:7`. A truncated message shows its complete fields.
+/// Formats the fields that are set: `key:"a" lease:7`. If `encoded` is truncated, the cut-off field is omitted.
 pub fn text(descriptor: MessageDescriptor, encoded: &[u8]) -> String {
     let mut message = DynamicMessage::new(descriptor);
-    let is_whole = message.merge(encoded).is_ok();
+    let is_complete = message.merge(encoded).is_ok();
     let mut text = String::new();
     write_fields(&message, &mut text);
-    if !is_whole {
+    if !is_complete {
         text.push_str(" …");
     }
     text

@@ -11,10 +11,10 @@ pub struct SpaceGauge {
     quota_bytes: Option<u64>,
     used_bytes: AtomicU64,
     over_quota: Notify,
-    /// Whether this member's disk is nearly full and has no reserve.
+    /// Whether this member's disk is too full to hold its emergency space reserve.
     pub disk_is_low: AtomicBool,
-    /// Whether too many members are low on disk space to form a quorum. If so, the store must not grow.
-    pub disks_are_full: AtomicBool,
+    /// Whether this member's disk is low and no quorum has enough space. If so, the store must not grow.
+    pub quorum_lacks_space: AtomicBool,
 }
 
 impl SpaceGauge {

@@ -53,7 +53,7 @@ pub struct StateOptions {
 pub struct State {
     applier: Mutex<Applier>,
     reader: ArcSwap<Reader>,
-    /// Retained so that the counters survive a snapshot install.
+    /// Holds the store's metric counters, which must survive a snapshot install.
     store_options: StoreOptions,
     warning_apply_duration: Duration,
     /// This member's proposals that are waiting to be applied.
@@ -75,15 +75,15 @@ pub struct State {
 }
 
 impl State {
-    /// Opens the state stored in `engine`. `replayed` is the last log index at startup: entries up to it may be
+    /// Opens the state stored in `engine`. `startup_index` is the last log index at startup: entries up to it may be
     /// applied again.
     ///
     /// # Errors
-    /// [`EngineError`] if a read fails or a row is corrupt.
+    /// [`EngineError`] if a read fails or a row is corrupt. The member must stop.
     pub fn open(
         engine: SharedEngine,
         tokens: TokenProvider,
-        replayed: Option<LogIndex>,
+        startup_index: Option<LogIndex>,
         pending: PendingRequests<Applied>,
         options: StateOptions,
     ) -> Result<Self, EngineError> {
@@ -96,12 +96,12 @@ impl State {
         let state = Self {
             applier: Mutex::new(applier),
             alarms: Alarms::load(&reader)?,
-            mirror: MirrorTracker::load(&reader, replayed)?,
+            mirror: MirrorTracker::load(&reader, startup_index)?,
             space: SpaceGauge::new(options.quota_bytes),
             warning_apply_duration: options.warning_apply_duration,
             hub: Hub::new(reader.clone(), options.watches),
             leases: LeaseManager::new(options.election_timeout, options.lease_checkpoints),
-            auth: AuthManager::new(tokens, options.bcrypt_cost, replayed),
+            auth: AuthManager::new(tokens, options.bcrypt_cost, startup_index),
             reader: ArcSwap::from_pointee(reader),
             store_options,
             pending,
@@ -114,7 +114,7 @@ impl State {
         Ok(state)
     }
 
-    /// A reader of the published state.
+    /// A reader of the applied state.
     pub fn reader(&self) -> Arc<Reader> {
         self.reader.load_full()
     }
@@ -151,7 +151,7 @@ impl State {
             applier,
             auth: self.auth.begin(),
             last_compaction,
-            compacts: false,
+            has_compaction: false,
             results: Vec::new(),
         })
     }
@@ -191,8 +191,8 @@ pub struct Batch<'a> {
     applier: MutexGuard<'a, Applier>,
     auth: AuthBatch,
     last_compaction: i64,
-    compacts: bool,
-    /// Responses to requests of this member.
+    has_compaction: bool,
+    /// The results of this member's own proposals, by request id.
     results: Vec<(u64, Applied)>,
 }
 
@@ -202,7 +202,7 @@ impl<'a> Batch<'a> {
         &mut self.applier
     }
 
-    /// Executes the command of the entry at `index` and `term`. Set `is_own` if this member is waiting for the result.
+    /// Executes the command of the entry at `index` and `term`. Set `is_local` if this member awaits the result.
     /// Returns the client's error, if any.
     ///
     /// # Errors
@@ -212,17 +212,17 @@ impl<'a> Batch<'a> {
         command: &Command,
         term: Term,
         index: LogIndex,
-        is_own: bool,
+        is_local: bool,
     ) -> Result<Option<EtcdError>, EngineError> {
         let applied = self.apply(command, term, index)?;
         let revision = self.applier.compact_revision();
         if revision != self.last_compaction {
             self.state.compaction.queue_hash(self.last_compaction, revision);
             self.last_compaction = revision;
-            self.compacts = true;
+            self.has_compaction = true;
         }
         let rejection = applied.as_ref().err().copied();
-        if is_own {
+        if is_local {
             self.results.push((command.request_id, applied));
         }
         Ok(rejection)
@@ -261,12 +261,12 @@ impl<'a> Batch<'a> {
             Request::MirrorBatch(batch) => return self.apply_mirrored(batch, index),
             Request::CutoverStep(step) => {
                 let mirror = &self.state.mirror;
-                let counts = mirror.apply(&mut self.applier, step, term);
-                if counts && step.step() == Step::End && mirror.is_mirroring() {
+                let took_effect = mirror.apply(&mut self.applier, step, term);
+                if took_effect && step.step() == Step::End && mirror.is_mirroring() {
                     // From now on, the source decides when leases expire.
                     self.state.leases.load(&self.state.reader())?;
                 }
-                return Ok(Ok(CommandOutput::Cutover(counts)));
+                return Ok(Ok(CommandOutput::Cutover(took_effect)));
             }
             _ => {}
         }
@@ -288,12 +288,12 @@ impl<'a> Batch<'a> {
         if !self.state.mirror.is_mirroring() {
             if self.state.mirror.is_authoritative() && !batch.granted_leases.is_empty() {
                 // The source has already acknowledged these grants to a client.
-                let late = MirrorBatch {
+                let late_grants = MirrorBatch {
                     granted_leases: batch.granted_leases.clone(),
                     ..MirrorBatch::default()
                 };
                 // Cannot conflict, because no keys change.
-                let _ = self.applier.apply_mirrored(&late)?;
+                let _ = self.applier.apply_mirrored(&late_grants)?;
             }
             return Ok(Ok(match batch.auth_change {
                 Some(_) => CommandOutput::AuthorityChanged,
@@ -338,7 +338,7 @@ impl<'a> Batch<'a> {
             state: self.state,
             committed,
             auth: self.auth,
-            compacts: self.compacts,
+            has_compaction: self.has_compaction,
             results: self.results,
         })
     }
@@ -350,25 +350,25 @@ pub struct WrittenBatch<'a> {
     state: &'a State,
     committed: Committed,
     auth: AuthBatch,
-    compacts: bool,
+    has_compaction: bool,
     results: Vec<(u64, Applied)>,
 }
 
 impl WrittenBatch<'_> {
     /// Makes the batch visible to readers and watchers, and completes the waiting requests.
     pub fn publish(self) {
-        let Self { state, committed, auth, compacts, results } = self;
+        let Self { state, committed, auth, has_compaction, results } = self;
         state.auth.publish(auth);
         state.update_size();
-        let grew = !committed.events.is_empty() || !committed.lease_changes.is_empty();
-        if grew && !state.alarms.is_full() {
+        let may_have_grown = !committed.events.is_empty() || !committed.lease_changes.is_empty();
+        if may_have_grown && !state.alarms.is_full() {
             state.space.report_if_over_quota();
         }
         state.leases.apply(&committed.lease_changes);
         count_leases(&committed.lease_changes);
         state.hub.publish(committed.events, committed.revision);
         state.mirror.publish(committed.revision);
-        if compacts {
+        if has_compaction {
             state.compaction.wake();
         }
         for (request_id, output) in results {

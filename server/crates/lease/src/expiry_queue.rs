@@ -12,10 +12,10 @@ use crate::limits::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LeaseId(pub i64);
 
-/// The share of the revoke rate that a new leader schedules. The rest is left for leases that expire normally.
+/// The maximum rate of expiries that a promotion schedules. The rest of the rate limit is left for normal expiry.
 const PROMOTION_REVOKES_PER_SECOND: usize = REVOKES_PER_SECOND as usize * 3 / 4;
 
-/// The burst size of the revoke rate limit: half a second's worth, as in each of etcd's two rounds per second.
+/// The burst size of the revoke rate limit. Matches etcd, which revokes one batch every 500 ms.
 const REVOKE_BURST: u32 = REVOKES_PER_SECOND / 2;
 
 /// The number of stale heap entries, beyond one per live lease, that triggers a rebuild. Otherwise granting and
@@ -31,7 +31,7 @@ pub struct ExpiryOptions {
     pub checkpoints: bool,
     /// The interval between a lease's checkpoints. Default [`CHECKPOINT_INTERVAL`].
     pub checkpoint_interval: Duration,
-    /// When a revocation without an outcome is retried; see [`revoke_retry_interval`]. Default 7 s.
+    /// The timeout after which an in-flight revocation is retried; see [`revoke_retry_interval`]. Default 7 s.
     pub revoke_retry: Duration,
     /// The maximum number of revocations in flight. Default [`PENDING_REVOKES_MAX`].
     pub pending_revokes: usize,
@@ -53,9 +53,9 @@ impl Default for ExpiryOptions {
 pub struct LeaseState {
     /// The lease id.
     pub id: LeaseId,
-    /// Its TTL in seconds.
+    /// The granted TTL in seconds.
     pub granted_ttl: i64,
-    /// The last checkpoint in seconds; 0 when there is none.
+    /// The checkpointed remaining TTL in seconds, or 0 if there is no checkpoint.
     pub remaining_ttl: i64,
 }
 
@@ -81,7 +81,7 @@ pub enum LeaseError {
     /// There is no such lease. Respond with TTL 0 to a renewal, and -1 to TimeToLive.
     #[error("requested lease not found")]
     NotFound,
-    /// The lease has expired and is being revoked. Wait until it is gone (TTL 0) or the leader changes (forward).
+    /// The lease is being revoked. Retry once it is gone or the leader has changed.
     #[error("lease has expired and is being revoked")]
     Expired,
 }
@@ -107,7 +107,7 @@ pub struct DueCheckpoint {
 #[derive(Clone, Copy, Debug)]
 struct Lease {
     granted_ttl: i64,
-    /// 0: no checkpoint.
+    /// The checkpointed remaining TTL, or 0 if there is no checkpoint.
     remaining_ttl: i64,
     /// Only meaningful while the queue is primary.
     deadline: Duration,
@@ -283,7 +283,7 @@ impl ExpiryQueue {
     pub fn resume(&mut self, now: Duration, extend: Duration) {
         self.demote();
         self.primary = true;
-        let mut order: Vec<(Duration, LeaseId)> = self
+        let mut deadlines: Vec<(Duration, LeaseId)> = self
             .leases
             .iter()
             .map(|(id, lease)| {
@@ -294,12 +294,12 @@ impl ExpiryQueue {
                 }
             })
             .collect();
-        if order.len() >= REVOKES_PER_SECOND as usize {
-            order.sort_unstable();
-            spread(&mut order);
+        if deadlines.len() >= REVOKES_PER_SECOND as usize {
+            deadlines.sort_unstable();
+            spread_deadlines(&mut deadlines);
         }
-        let mut entries = Vec::with_capacity(order.len());
-        for (deadline, id) in order {
+        let mut entries = Vec::with_capacity(deadlines.len());
+        for (deadline, id) in deadlines {
             let lease = self.leases.get_mut(&id).expect("ids come from this map");
             lease.deadline = deadline;
             entries.push(Reverse(Entry { at: deadline, id, generation: lease.generation }));
@@ -369,12 +369,12 @@ impl ExpiryQueue {
             {
                 break;
             }
-            let again = now + self.options.revoke_retry;
-            lease.retry_at = Some(again);
+            let next_retry = now + self.options.revoke_retry;
+            lease.retry_at = Some(next_retry);
             lease.is_expired = true;
             self.revoke_credit -= NANOS_PER_REVOKE;
             self.pending += 1;
-            reschedule_top(&mut self.expiries, again);
+            reschedule_top(&mut self.expiries, next_retry);
             due.push(entry.id);
         }
         due
@@ -425,7 +425,7 @@ impl ExpiryQueue {
 
     /// All lease ids, earliest expiry first. Sorted by id if the queue is not primary.
     pub fn ids_by_expiry(&self) -> Vec<LeaseId> {
-        let mut order: Vec<(Duration, LeaseId)> = self
+        let mut deadlines: Vec<(Duration, LeaseId)> = self
             .leases
             .iter()
             .map(|(id, lease)| {
@@ -433,8 +433,8 @@ impl ExpiryQueue {
                 (deadline, *id)
             })
             .collect();
-        order.sort_unstable();
-        order.into_iter().map(|(_, id)| id).collect()
+        deadlines.sort_unstable();
+        deadlines.into_iter().map(|(_, id)| id).collect()
     }
 
     /// Number of leases.
@@ -516,11 +516,11 @@ impl ExpiryQueue {
 }
 
 /// Postpones sorted deadlines so that no second contains more than [`PROMOTION_REVOKES_PER_SECOND`].
-fn spread(order: &mut [(Duration, LeaseId)]) {
+fn spread_deadlines(deadlines: &mut [(Duration, LeaseId)]) {
     let mut last_second = VecDeque::with_capacity(PROMOTION_REVOKES_PER_SECOND);
-    for (deadline, _) in order {
+    for (deadline, _) in deadlines {
         if last_second.len() == PROMOTION_REVOKES_PER_SECOND {
-            let oldest: Duration = last_second.pop_front().expect("it was just full");
+            let oldest: Duration = last_second.pop_front().expect("the window is full");
             *deadline = (*deadline).max(oldest + Duration::from_secs(1));
         }
         last_second.push_back(*deadline);
@@ -589,8 +589,7 @@ mod tests {
         assert_eq!(queue.renew(LeaseId(7), seconds(1)), Err(LeaseError::NotPrimary));
         assert_eq!(queue.due(seconds(100), 10), []);
         for id in [7, 8].map(LeaseId) {
-            let unknown = Err(LeaseError::NotPrimary);
-            assert_eq!(queue.remaining(id, seconds(1)), unknown);
+            assert_eq!(queue.remaining(id, seconds(1)), Err(LeaseError::NotPrimary));
         }
         queue.promote(seconds(100), EXTEND);
         assert_eq!(queue.due(seconds(105), 10), []);
@@ -625,8 +624,8 @@ mod tests {
         let deadlines: Vec<Duration> =
             queue.ids_by_expiry().into_iter().map(|id| queue.leases[&id].deadline).collect();
         assert_eq!(deadlines[0], seconds(61));
-        for pair in deadlines.windows(PROMOTION_REVOKES_PER_SECOND + 1) {
-            assert!(pair[PROMOTION_REVOKES_PER_SECOND] - pair[0] >= SECOND);
+        for window in deadlines.windows(PROMOTION_REVOKES_PER_SECOND + 1) {
+            assert!(window[PROMOTION_REVOKES_PER_SECOND] - window[0] >= SECOND);
         }
         // 10,000 / 750 = 13 full seconds after the first.
         assert_eq!(deadlines[9_999], seconds(61 + 13));
@@ -679,7 +678,7 @@ mod tests {
     }
 
     #[test]
-    fn revokes_are_limited_in_flight() {
+    fn in_flight_revocations_are_capped() {
         let mut queue = primary(ExpiryOptions::default());
         for id in (1..=100).map(LeaseId) {
             queue.grant(id, 2, seconds(0));
@@ -693,7 +692,7 @@ mod tests {
     }
 
     #[test]
-    fn revokes_are_limited_per_second() {
+    fn revocations_are_rate_limited() {
         let mut queue =
             primary(ExpiryOptions { pending_revokes: usize::MAX, ..ExpiryOptions::default() });
         for id in (1..=10_000).map(LeaseId) {
@@ -710,7 +709,7 @@ mod tests {
         assert_eq!(revoked, 10_000);
     }
 
-    /// Spreading postpones their deadlines along with the others.
+    /// `resume` may move an expired lease's deadline into the future. That must not make the lease renewable.
     #[test]
     fn expired_leases_stay_expired_when_deadlines_are_spread() {
         let mut queue =
@@ -763,7 +762,7 @@ mod tests {
         let mut queue = primary(ExpiryOptions::default());
         queue.grant(LeaseId(7), 1_000_000, seconds(0));
         for at in 1..10_000 {
-            queue.renew(LeaseId(7), seconds(at)).expect("it lives");
+            queue.renew(LeaseId(7), seconds(at)).expect("the lease is active");
         }
         assert_eq!(queue.expiries.len(), 1);
     }
@@ -778,7 +777,7 @@ mod tests {
         }));
         queue.promote(Duration::ZERO, EXTEND);
         for id in (0..1_000_000).map(LeaseId) {
-            queue.renew(id, seconds(30)).expect("it lives");
+            queue.renew(id, seconds(30)).expect("the lease is active");
         }
         assert_eq!(queue.due(seconds(61), 1000), []);
         assert_eq!(queue.len(), 1_000_000);
@@ -888,7 +887,7 @@ mod tests {
                         Step::Expire(succeeds) => {
                             for id in queue.due(now, 3) {
                                 prop_assert!(primary);
-                                prop_assert!(expected[&id].alive_until <= now, "{:?} ended early", id);
+                                prop_assert!(expected[&id].alive_until <= now, "{:?} expired early", id);
                                 if succeeds {
                                     queue.revoke(id);
                                     expected.remove(&id);
@@ -901,7 +900,7 @@ mod tests {
                     prop_assert_eq!(queue.len(), expected.len());
                 }
                 queue.promote(now, EXTEND);
-                // Longest TTL, extension, and half a second per round of expiry.
+                // 50 s covers the longest TTL, the extension, and all expiry rounds.
                 for _ in 0..100 {
                     now += SECOND / 2;
                     for id in queue.due(now, 3) {

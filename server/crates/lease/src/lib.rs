@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! apply thread ── grant, revoke, checkpoint ──►┐
-//! leadership   ── promote, demote ────────────►│ ExpiryQueue ──due──► proposals of revokes
+//! leadership   ── promote, demote ────────────►│ ExpiryQueue ──due──► revoke proposals
 //! keep-alive   ── renew ──────────────────────►┘             ──due_checkpoints──► proposals
 //! ```
 

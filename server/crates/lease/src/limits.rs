@@ -11,7 +11,7 @@ pub const REVOKES_PER_SECOND: u32 = 1000;
 /// The maximum number of expiry revocations in flight.
 pub const PENDING_REVOKES_MAX: usize = 16;
 
-/// The interval between a lease's checkpoints. Shorter leases need none.
+/// The interval between a lease's checkpoints. Leases with a shorter TTL are not checkpointed.
 pub const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5 * 60);
 
 /// The maximum number of checkpoints per log entry.
@@ -39,7 +39,7 @@ pub fn minimum_ttl_seconds(heartbeat_interval: Duration, election_timeout: Durat
 /// The TTL to grant: `requested`, raised to `minimum`. Call this once, before proposing, so that all members agree.
 ///
 /// # Errors
-/// [`TtlTooLarge`] above the maximum.
+/// [`TtlTooLarge`] above the maximum. Reject the grant.
 pub fn granted_ttl(requested: i64, minimum: i64) -> Result<i64, TtlTooLarge> {
     if requested > MAXIMUM_TTL_SECONDS {
         return Err(TtlTooLarge { requested });
@@ -47,7 +47,7 @@ pub fn granted_ttl(requested: i64, minimum: i64) -> Result<i64, TtlTooLarge> {
     Ok(requested.max(minimum))
 }
 
-/// How long to wait before retrying a revocation. Equals the request timeout: 5 s plus two elections.
+/// How long to wait before retrying a revocation. Equals the request timeout: 5 s plus two election timeouts.
 pub fn revoke_retry_interval(election_timeout: Duration) -> Duration {
     Duration::from_secs(5) + 2 * election_timeout
 }
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn a_short_ttl_is_raised_and_a_long_one_rejected() {
+    fn granted_ttl_enforces_limits() {
         assert_eq!(granted_ttl(1, 2), Ok(2));
         assert_eq!(granted_ttl(0, 2), Ok(2));
         assert_eq!(granted_ttl(-5, 2), Ok(2));

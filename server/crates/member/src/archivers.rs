@@ -27,7 +27,7 @@ pub enum LookupError {
 /// Maximum queued lookups per archiver. Further ones fail.
 const LOOKUPS_MAX: usize = 8;
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
-/// An archiver counts as stopped after this long without a report, and is dropped after [`EXPIRED_AFTER`].
+/// An archiver counts as stopped after this long without a report, and its report expires after [`EXPIRED_AFTER`].
 const STALE_AFTER: Duration = Duration::from_secs(15);
 const EXPIRED_AFTER: Duration = Duration::from_secs(3600);
 
@@ -57,12 +57,12 @@ impl Archivers {
     /// Accepts a status report or a lookup result.
     pub fn report(&self, report: ReportRequest) {
         let mut state = self.0.lock();
-        let is_better = |(last, at): &(ReportRequest, Instant)| {
+        let should_replace = |(last, at): &(ReportRequest, Instant)| {
             report.lag_seconds <= last.lag_seconds + at.elapsed().as_secs_f64()
                 || at.elapsed() > STALE_AFTER / 2
         };
         if report.id == 0 {
-            if state.report.as_ref().is_none_or(is_better) {
+            if state.report.as_ref().is_none_or(should_replace) {
                 state.report = Some((report, Instant::now()));
             }
         } else if let Some(client) = state.pending.remove(&report.id) {
@@ -88,7 +88,7 @@ impl Archivers {
     /// Looks up a key through the most recently connected archiver.
     ///
     /// # Errors
-    /// A message for the user if no archiver is connected, or it is busy, fails or times out.
+    /// [`LookupError::Busy`] and `Timeout` can be retried. Show `NoArchiver` and `Failed` to the user.
     pub async fn look_up(
         &self,
         key: Bytes,

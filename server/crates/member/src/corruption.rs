@@ -18,10 +18,10 @@ use std::time::Duration;
 use metastore_consensus::StorageHealth;
 use metastore_data_directory::health::Part;
 use metastore_keyspace::DEFAULT_KEYSPACE;
-use metastore_proto::RequestError;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::{AlarmType, HashKvResponse};
 use metastore_proto::peer::PeerHashKvRequest;
+use metastore_proto::{MemberId, RequestError};
 use metastore_replication::{LeaderCallError, PeerCall, PeerResponse};
 use metastore_store::HashKv;
 use metastore_telemetry::metrics::METRICS;
@@ -36,44 +36,20 @@ const NO_TIMEOUT: Duration = Duration::MAX;
 const SELF_CHECK_DELAY: Duration = Duration::from_secs(5);
 /// Minimum interval after a successful self-check.
 const SELF_CHECK_INTERVAL: Duration = Duration::from_secs(60);
-/// A self-check reads all keys on every member, so the next one waits this many times as long as it took.
+/// A self-check reads all keys on every member, so the interval is at least this multiple of the hashing time.
 const SELF_CHECK_DELAY_FACTOR: u32 = 500;
 
-/// A peer and its hash.
 struct PeerHash {
-    member: u64,
+    member: MemberId,
     hash: Result<HashKv, RequestError>,
 }
 
 impl Member {
-    /// Hashes this member's keys at a revision, or at the current one for 0.
-    ///
-    /// # Errors
-    /// `Compacted` or `FutureRev` if the revision is unavailable, or an engine error.
-    pub async fn hash_kv(&self, revision: i64) -> Result<HashKv, RequestError> {
-        let reader = self.keyspace.reader();
-        let work = tokio::task::spawn_blocking(move || reader.hash_kv(revision));
-        match work.await {
-            Ok(hash) => Ok(hash?),
-            Err(_) => Err(EtcdError::Stopped.into()),
-        }
-    }
-
-    /// Converts a hash to etcd's response message.
-    pub fn hash_response(&self, hash: &HashKv) -> HashKvResponse {
-        HashKvResponse {
-            header: Some(self.keyspace.header_at(hash.revision)),
-            hash: hash.hash,
-            compact_revision: hash.compact_revision,
-            hash_revision: hash.hash_revision,
-        }
-    }
-
     /// Fetches the peers' hashes at a revision, concurrently.
     async fn peer_hashes(&self, revision: i64, timeout: Duration) -> Vec<PeerHash> {
-        let directory = self.directory.current();
+        let member_list = self.member_list.current();
         let requests =
-            directory.members.keys().filter(|member| **member != self.replication.member_id).map(
+            member_list.members.keys().filter(|member| **member != self.replication.member_id).map(
                 |member| async move {
                     let hash = self.peer_hash(*member, revision, 0, timeout).await;
                     if let Err(error) = &hash {
@@ -93,7 +69,7 @@ impl Member {
 
     async fn peer_hash(
         &self,
-        member: u64,
+        member: MemberId,
         revision: i64,
         applied_index: u64,
         timeout: Duration,
@@ -116,7 +92,7 @@ impl Member {
         })
     }
 
-    async fn raise_corrupt(&self, member: u64) {
+    async fn raise_corrupt_alarm(&self, member: MemberId) {
         if let Err(error) = self.keyspace.raise_alarm(AlarmType::Corrupt, member).await {
             tracing::warn!(%error, "failed to raise the CORRUPT alarm");
         }
@@ -178,7 +154,7 @@ impl Member {
         let after = self.keyspace.hash_kv(0).await?;
         let checked = peers.iter().filter(|peer| peer.hash.is_ok()).count();
         if let Some(member) = first_corrupt(self.replication.member_id, &before, &after, &peers) {
-            self.raise_corrupt(member).await;
+            self.raise_corrupt_alarm(member).await;
         }
         tracing::info!("number-of-peers-checked" = checked, "finished peer corruption check");
         Ok(())
@@ -201,7 +177,7 @@ impl Member {
         Ok(evaluate_self_check(&local, self.keyspace.reader().revision(), &hashes, voters.len()))
     }
 
-    /// Compares hashes at the last compaction. Returns the revision if the check was conclusive.
+    /// Compares hashes at the compact revision, if it is above `checked`. Returns that revision if conclusive.
     async fn check_last_compaction(&self, checked: i64) -> Result<Option<i64>, RequestError> {
         let revision = self.keyspace.reader().compact_revision();
         if revision <= checked || revision <= 0 {
@@ -244,7 +220,7 @@ impl Member {
                         "peer-ids" = format!("{member:x}"),
                         "Detected compaction hash mismatch"
                     );
-                    self.raise_corrupt(member).await;
+                    self.raise_corrupt_alarm(member).await;
                 }
                 Ok(Some(revision))
             }
@@ -254,7 +230,12 @@ impl Member {
 
 /// Returns the first member whose hash is inconsistent with the leader's. `before` was taken before querying the
 /// peers, and `after` following a linearizable read.
-fn first_corrupt(leader: u64, before: &HashKv, after: &HashKv, peers: &[PeerHash]) -> Option<u64> {
+fn first_corrupt(
+    leader: MemberId,
+    before: &HashKv,
+    after: &HashKv,
+    peers: &[PeerHash],
+) -> Option<MemberId> {
     let same_state = after.hash_revision == before.hash_revision
         && after.compact_revision == before.compact_revision;
     if same_state && after.hash != before.hash {
@@ -300,11 +281,11 @@ enum Verdict {
     /// No mismatch, but some members could not be checked.
     Unknown { checked: usize },
     /// These members differ from a quorum. Member 0 means that no quorum agrees.
-    Corrupt(Vec<u64>),
+    Corrupt(Vec<MemberId>),
 }
 
-fn compare_hashes(leader: u64, local: &HashKv, peers: &[PeerHash]) -> Verdict {
-    let mut members_of = BTreeMap::from([(local.hash, vec![leader])]);
+fn compare_hashes(leader: MemberId, local: &HashKv, peers: &[PeerHash]) -> Verdict {
+    let mut members_by_hash = BTreeMap::from([(local.hash, vec![leader])]);
     let mut checked = 0;
     for PeerHash { member, hash } in peers {
         let Ok(hash) = hash else { continue };
@@ -312,19 +293,19 @@ fn compare_hashes(leader: u64, local: &HashKv, peers: &[PeerHash]) -> Verdict {
             continue;
         }
         checked += 1;
-        members_of.entry(hash.hash).or_default().push(*member);
+        members_by_hash.entry(hash.hash).or_default().push(*member);
     }
-    if members_of.len() == 1 {
+    if members_by_hash.len() == 1 {
         return if checked == peers.len() { Verdict::Equal } else { Verdict::Unknown { checked } };
     }
     let members = peers.len() + 1;
     let quorum = members / 2 + 1;
     let quorum_hash =
-        members_of.iter().find(|(_, members)| members.len() >= quorum).map(|(hash, _)| *hash);
+        members_by_hash.iter().find(|(_, members)| members.len() >= quorum).map(|(hash, _)| *hash);
     match quorum_hash {
         Some(quorum_hash) => {
-            members_of.remove(&quorum_hash);
-            Verdict::Corrupt(members_of.into_values().flatten().collect())
+            members_by_hash.remove(&quorum_hash);
+            Verdict::Corrupt(members_by_hash.into_values().flatten().collect())
         }
         None => {
             tracing::error!(
@@ -334,7 +315,7 @@ fn compare_hashes(leader: u64, local: &HashKv, peers: &[PeerHash]) -> Verdict {
                 "leader-hash" = local.hash,
                 "Detected compaction hash mismatch but cannot identify the corrupted members, so intentionally set the memberID as 0"
             );
-            Verdict::Corrupt(vec![0])
+            Verdict::Corrupt(vec![MemberId(0)])
         }
     }
 }
@@ -352,7 +333,7 @@ enum SelfCheck {
     Differs(String),
 }
 
-/// `revision` is this member's, after catching up with everything the peers had when they responded.
+/// `revision` is the local revision, read after the peers responded and this member caught up with the leader.
 fn evaluate_self_check(
     local: &HashKv,
     revision: i64,
@@ -360,7 +341,7 @@ fn evaluate_self_check(
     voters: usize,
 ) -> SelfCheck {
     let at = local.hash_revision;
-    // A learner is not among the voters.
+    // Starts at 1 for this member, or at 0 if it is a learner.
     let mut equal = voters - peers.len();
     let mut differences = BTreeMap::<String, usize>::new();
     for peer in peers {
@@ -423,7 +404,7 @@ pub async fn check_self_periodically(member: Arc<Member>) {
                 METRICS.hash_mismatches.inc();
                 tracing::error!(
                     "the members have diverged, and no quorum agrees: compare them with `endpoint hashkv \
-                     --cluster`, and replace the wrong members or restore a snapshot"
+                     --cluster`, and replace the corrupt members or restore a snapshot"
                 );
                 long_delay
             }
@@ -482,37 +463,48 @@ mod tests {
         HashKv { hash, revision: 10, compact_revision, hash_revision: 10 }
     }
 
+    const LEADER: MemberId = MemberId(1);
+
     fn peer(member: u64, hash: HashKv) -> PeerHash {
-        PeerHash { member, hash: Ok(hash) }
+        PeerHash { member: MemberId(member), hash: Ok(hash) }
     }
 
     fn unresponsive(member: u64) -> PeerHash {
-        PeerHash { member, hash: Err(EtcdError::Timeout.into()) }
+        PeerHash { member: MemberId(member), hash: Err(EtcdError::Timeout.into()) }
     }
 
     #[test]
-    fn the_minority_is_corrupt() {
+    fn members_outside_the_quorum_are_reported() {
         let local = hash(1, 5);
         let equal = [peer(2, local), peer(3, local)];
-        assert_eq!(compare_hashes(1, &local, &equal), Verdict::Equal);
+        assert_eq!(compare_hashes(LEADER, &local, &equal), Verdict::Equal);
         let one_differs = [peer(2, local), peer(3, hash(9, 5))];
-        assert_eq!(compare_hashes(1, &local, &one_differs), Verdict::Corrupt(vec![3]));
+        assert_eq!(
+            compare_hashes(LEADER, &local, &one_differs),
+            Verdict::Corrupt(vec![MemberId(3)])
+        );
         let leader_differs = [peer(2, hash(9, 5)), peer(3, hash(9, 5))];
-        assert_eq!(compare_hashes(1, &local, &leader_differs), Verdict::Corrupt(vec![1]));
+        assert_eq!(compare_hashes(LEADER, &local, &leader_differs), Verdict::Corrupt(vec![LEADER]));
         let all_differ = [peer(2, hash(8, 5)), peer(3, hash(9, 5))];
-        assert_eq!(compare_hashes(1, &local, &all_differ), Verdict::Corrupt(vec![0]));
+        assert_eq!(
+            compare_hashes(LEADER, &local, &all_differ),
+            Verdict::Corrupt(vec![MemberId(0)])
+        );
         let two_members = [peer(2, hash(9, 5))];
-        assert_eq!(compare_hashes(1, &local, &two_members), Verdict::Corrupt(vec![0]));
+        assert_eq!(
+            compare_hashes(LEADER, &local, &two_members),
+            Verdict::Corrupt(vec![MemberId(0)])
+        );
     }
 
     #[test]
     fn an_unresponsive_or_differently_compacted_peer_is_inconclusive() {
         let local = hash(1, 5);
-        let verdict = compare_hashes(1, &local, &[unresponsive(2), peer(3, local)]);
+        let verdict = compare_hashes(LEADER, &local, &[unresponsive(2), peer(3, local)]);
         assert_eq!(verdict, Verdict::Unknown { checked: 1 });
-        let verdict = compare_hashes(1, &local, &[peer(2, hash(9, 4)), peer(3, local)]);
+        let verdict = compare_hashes(LEADER, &local, &[peer(2, hash(9, 4)), peer(3, local)]);
         assert_eq!(verdict, Verdict::Unknown { checked: 1 });
-        assert_eq!(compare_hashes(1, &local, &[]), Verdict::Equal, "alone");
+        assert_eq!(compare_hashes(LEADER, &local, &[]), Verdict::Equal, "a single member");
     }
 
     #[test]
@@ -522,8 +514,8 @@ mod tests {
         let differs = |verdict| matches!(verdict, SelfCheck::Differs(_));
         let error = |error: EtcdError| Err(error.into());
         assert!(differs(evaluate(&[Ok(other), Ok(other)], 3)));
-        let lacking = [error(EtcdError::FutureRev), error(EtcdError::FutureRev)];
-        assert!(differs(evaluate(&lacking, 3)));
+        let behind = [error(EtcdError::FutureRev), error(EtcdError::FutureRev)];
+        assert!(differs(evaluate(&behind, 3)));
         let ahead = HashKv { revision: 11, ..local };
         assert!(differs(evaluate(&[Ok(ahead), Ok(ahead)], 3)));
         assert!(differs(evaluate(&[Ok(other)], 1)), "a learner");
@@ -535,17 +527,17 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_cannot_be_ahead_of_its_leader() {
+    fn periodic_check_detects_inconsistent_members() {
         let local = hash(1, 5);
-        let corrupt = |peer| first_corrupt(1, &local, &local, &[peer]);
+        let corrupt = |peer| first_corrupt(LEADER, &local, &local, &[peer]);
         assert_eq!(corrupt(peer(2, local)), None);
         assert_eq!(corrupt(unresponsive(2)), None);
-        assert_eq!(corrupt(peer(2, hash(9, 5))), Some(2));
-        assert_eq!(corrupt(peer(2, hash(9, 4))), None, "it will compact too");
-        assert_eq!(corrupt(peer(2, hash(1, 6))), Some(2));
+        assert_eq!(corrupt(peer(2, hash(9, 5))), Some(MemberId(2)));
+        assert_eq!(corrupt(peer(2, hash(9, 4))), None, "its compaction is pending");
+        assert_eq!(corrupt(peer(2, hash(1, 6))), Some(MemberId(2)));
         let ahead = HashKv { revision: 11, ..local };
-        assert_eq!(corrupt(peer(2, ahead)), Some(2));
-        let moved = first_corrupt(1, &local, &hash(2, 5), &[]);
-        assert_eq!(moved, Some(1), "the leader's own data changed");
+        assert_eq!(corrupt(peer(2, ahead)), Some(MemberId(2)));
+        let corrupt_member = first_corrupt(LEADER, &local, &hash(2, 5), &[]);
+        assert_eq!(corrupt_member, Some(LEADER), "the leader's own data changed");
     }
 }

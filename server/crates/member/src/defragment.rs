@@ -1,6 +1,6 @@
 //! Online defragmentation: returns the space of deleted rows to the file system.
 //!
-//! etcd blocks the member meanwhile. We run a rate-limited compaction of the engine's files instead. It is rarely
+//! etcd blocks requests while it defragments. We run a rate-limited compaction of the engine's files. This is rarely
 //! needed, because the engine compacts on its own and the quota counts logical size.
 
 use std::sync::Arc;
@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use metastore_consensus::StorageHealth;
 use metastore_consensus::state_machine::StateMachine as _;
-use metastore_proto::RequestError;
 use metastore_proto::error_text::EtcdError;
+use metastore_proto::{MemberId, RequestError};
 use metastore_replication::PeerCall;
 use metastore_telemetry::log::Level;
 use metastore_telemetry::metrics::METRICS;
@@ -21,11 +21,11 @@ use crate::disk::file_bytes;
 use crate::reserve::free_and_reserve_bytes;
 
 impl Member {
-    /// Defragments the given member's store, or this member's for 0.
+    /// Defragments the given member's store, or the local store if the ID is 0.
     ///
     /// # Errors
     /// `MemberNotFound`, `Unknown` if the member is unreachable, or the error from its [`Self::defragment`].
-    pub async fn defragment_member(&self, member: u64) -> Result<(), RequestError> {
+    pub async fn defragment_member(&self, member: MemberId) -> Result<(), RequestError> {
         if self.is_this_member(member) {
             return self.defragment().await;
         }
@@ -37,7 +37,7 @@ impl Member {
     /// Defragments this member's store. Concurrent calls are serialized.
     ///
     /// # Errors
-    /// `Unknown` if the disk has no room for a second copy of the data, or an engine error.
+    /// `Unknown` if the disk has no room for a second copy of the data: free space and retry. Otherwise an engine error.
     pub async fn defragment(&self) -> Result<(), RequestError> {
         let _guard = self.defragmenting.lock().await;
         let started = Instant::now();
@@ -62,11 +62,11 @@ impl Member {
             )));
         }
         METRICS.defragmentation_in_progress.set(1);
-        let work = tokio::task::spawn_blocking(move || engine.compact_files()).await;
+        let joined = tokio::task::spawn_blocking(move || engine.compact_files()).await;
         METRICS.defragmentation_in_progress.set(0);
         METRICS.engine_defragmentation.observe(started.elapsed().as_secs_f64());
-        match work {
-            // RocksDB does not report why a compaction has failed.
+        match joined {
+            // RocksDB does not report why a compaction failed, so scrub to check for corruption.
             Ok(result) => result.inspect_err(|_| self.health.request_scrub())?,
             Err(_) => return Err(EtcdError::Stopped.into()),
         }
@@ -88,7 +88,7 @@ impl Member {
         Ok(())
     }
 
-    /// Defragments at startup if that would free `--bootstrap-defrag-threshold-megabytes`.
+    /// Defragments at startup if that would free at least `--bootstrap-defrag-threshold-megabytes`.
     ///
     /// # Errors
     /// An engine error, or `Unknown` if the disk is too full. The member can start regardless.

@@ -41,7 +41,7 @@ use metastore_telemetry::metrics::{METRICS, request_kind};
 use tokio::time::Instant;
 
 pub use self::archivers::LookupError;
-pub use self::cluster::MemberDirectory;
+pub use self::cluster::SharedMemberList;
 pub use self::log_observer::LogObserver;
 pub use self::state_machine::{MemberListResult, StateMachine};
 
@@ -63,11 +63,11 @@ pub struct MemberOptions {
     pub name: String,
     /// `--advertise-client-urls`.
     pub client_urls: Vec<String>,
-    /// The directories of the store and the log.
+    /// The directories of the store and the Raft log (WAL).
     pub directories: Vec<PathBuf>,
     /// `--max-learners`.
     pub learners_max: usize,
-    /// `--strict-reconfig-check`: reject membership changes that could cost the quorum.
+    /// `--strict-reconfig-check`: reject membership changes that could cause quorum loss.
     pub strict_reconfig_check: bool,
     /// `--corrupt-check-time`. `None` disables the periodic check.
     pub corrupt_check_interval: Option<Duration>,
@@ -75,13 +75,13 @@ pub struct MemberOptions {
     pub compact_hash_check_interval: Option<Duration>,
     /// Whether to run the self-check, which rebuilds a diverged member. Off if any of etcd's checks is enabled.
     pub self_check_enabled: bool,
-    /// `--scrub-interval`. `None`: only on request.
+    /// `--scrub-interval`. `None` disables scheduled scrubs.
     pub scrub_interval: Option<Duration>,
-    /// `--scrub-bytes-per-second`. 0: no limit.
+    /// `--scrub-bytes-per-second`, or 0 for no limit.
     pub scrub_bytes_per_second: u64,
     /// The directories in which a repair quarantines files.
     pub quarantine_directories: Vec<PathBuf>,
-    /// False in simulations, where threads would break determinism.
+    /// Whether background work may use OS threads. False in simulations, which must be deterministic.
     pub has_threads: bool,
     /// `--downgrade-check-time`. With `None`, a downgrade must be ended manually.
     pub downgrade_check_interval: Option<Duration>,
@@ -104,22 +104,22 @@ pub struct MemberOptions {
 /// # async fn example(member: &metastore_member::Member) -> Result<(), metastore_proto::RequestError> {
 /// let (learner, _) = member.add_member(&["http://10.0.0.4:2380".to_owned()], true).await?;
 /// // Once it has started and caught up:
-/// member.promote_member(learner.id).await?;
+/// member.promote_member(learner.id()).await?;
 /// # Ok(()) }
 /// ```
 pub struct Member {
     /// The hosted keyspace.
     pub keyspace: Arc<Keyspace>,
-    /// The interface to the cluster.
+    /// Submits proposals, linearizes reads and calls peers.
     pub replication: Arc<Replication>,
     /// The members, as of the last applied command.
-    pub directory: Arc<MemberDirectory>,
+    pub member_list: Arc<SharedMemberList>,
     /// The member's options.
     pub options: MemberOptions,
     /// The record of corruption and repairs.
     pub health: Arc<Health>,
     state_machine: Arc<StateMachine>,
-    scrubs: scrub::Scrubs,
+    scrubs: scrub::ScrubState,
     /// Held while this member defragments its store.
     defragmenting: tokio::sync::Mutex<()>,
     started: Instant,
@@ -130,11 +130,28 @@ pub struct Member {
     pub archivers: archivers::Archivers,
 }
 
+/// Why this member cannot accept a command.
+#[derive(Debug, thiserror::Error)]
+enum CommandError {
+    #[error(
+        "the command is damaged ({0}): replace this member, or restore a snapshot; keep its data directory until then"
+    )]
+    Damaged(prost::DecodeError),
+    #[error(
+        "a newer version wrote it, with fields that version {} does not support: start this member with the version of \
+         its leader",
+        metastore_proto::version::METASTORE_VERSION
+    )]
+    UnknownFields,
+    #[error("keyspace {0} was created by a newer version: start that version")]
+    UnknownKeyspace(u32),
+}
+
 /// Rejects a keyspace that this version does not host, rather than reading or writing the wrong one.
-fn check_keyspace(number: u32) -> Result<(), String> {
-    match number {
+fn check_keyspace(id: u32) -> Result<(), CommandError> {
+    match id {
         DEFAULT_KEYSPACE => Ok(()),
-        _ => Err(format!("keyspace {number} was created by a newer version: start that version")),
+        _ => Err(CommandError::UnknownKeyspace(id)),
     }
 }
 
@@ -148,10 +165,10 @@ impl Member {
         Self {
             replication: Arc::clone(keyspace.replication()),
             keyspace,
-            directory: Arc::clone(&state_machine.directory),
+            member_list: Arc::clone(&state_machine.member_list),
             health: Arc::clone(state_machine.engines().health()),
             state_machine,
-            scrubs: scrub::Scrubs::default(),
+            scrubs: scrub::ScrubState::default(),
             options,
             defragmenting: tokio::sync::Mutex::default(),
             started: Instant::now(),
@@ -163,7 +180,7 @@ impl Member {
 
     /// Whether this member is a learner.
     pub fn is_learner(&self) -> bool {
-        self.directory.is_learner(self.replication.member_id)
+        self.member_list.is_learner(self.replication.member_id)
     }
 
     /// The applied index, as reported by Status.

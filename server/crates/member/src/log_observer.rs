@@ -69,7 +69,7 @@ mod tests {
             tracing_subscriber::fmt().json().with_writer(move || writer.clone()).finish();
         tracing::subscriber::with_default(subscriber, || {
             LogObserver.synced(SLOW_SYNC_THRESHOLD);
-            assert!(lines.0.lock().is_empty(), "one second is expected");
+            assert!(lines.0.lock().is_empty(), "no warning at the threshold");
             LogObserver.synced(Duration::from_millis(1500));
         });
         let line = String::from_utf8(lines.0.lock().clone()).expect("text");

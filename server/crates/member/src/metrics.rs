@@ -2,7 +2,7 @@
 
 use metastore_consensus::{CounterValues, TransferValues};
 use metastore_proto::etcdserverpb::AlarmType;
-use metastore_proto::version;
+use metastore_proto::{MemberId, version};
 use metastore_store::EngineError;
 use metastore_telemetry::metrics::{Families, Labels};
 
@@ -11,13 +11,13 @@ use crate::Member;
 /// Adds the member's metrics to `families`.
 ///
 /// # Errors
-/// An [`EngineError`] if the store's size or key count cannot be read.
+/// An [`EngineError`] if the store's size or key count cannot be read. `families` is then incomplete.
 pub fn collect(member: &Member, families: &mut Families) -> Result<(), EngineError> {
     identity(member, families);
     leadership(member, families);
     peers(member, families);
     consensus(&member.replication.consensus.counters(), families);
-    let timed_out = member.replication.unconfirmed_reads() as f64;
+    let timed_out = member.replication.read_index_timeouts() as f64;
     families.add("etcd_server_slow_read_indexes_total", timed_out);
     store(member, families)?;
     storage_health(member, families);
@@ -29,7 +29,7 @@ pub fn collect(member: &Member, families: &mut Families) -> Result<(), EngineErr
         "etcd_debugging_server_alarms",
         alarms.into_iter().map(|alarm| {
             let labels = vec![
-                ("server_id", hex(alarm.member_id)),
+                ("server_id", hex(MemberId(alarm.member_id))),
                 ("alarm_type", alarm.alarm().as_str_name().to_owned()),
             ];
             (labels, 1.0)
@@ -37,15 +37,15 @@ pub fn collect(member: &Member, families: &mut Families) -> Result<(), EngineErr
     );
     families.add("metastore_leases", member.keyspace.leases().len() as f64);
     let stall = member.keyspace.mirror().stall();
-    families.add("metastore_mirror_stalled", flag(stall.is_some()));
+    families.add("metastore_mirror_stalled", to_gauge(stall.is_some()));
     Ok(())
 }
 
 fn storage_health(member: &Member, families: &mut Families) {
     let (health, totals) = (&member.health, member.health.totals());
     for (name, value) in [
-        ("metastore_storage_corrupt", flag(health.corruption().is_some())),
-        ("metastore_storage_repairing", flag(health.part_under_repair().is_some())),
+        ("metastore_storage_corrupt", to_gauge(health.corruption().is_some())),
+        ("metastore_storage_repairing", to_gauge(health.part_under_repair().is_some())),
         ("metastore_storage_corruptions_total", totals.detections as f64),
         ("metastore_storage_repairs_total", totals.repairs as f64),
         ("metastore_scrub_last_success_timestamp_seconds", totals.scrubbed_at as f64),
@@ -54,11 +54,11 @@ fn storage_health(member: &Member, families: &mut Families) {
     }
 }
 
-fn hex(id: u64) -> String {
+fn hex(id: MemberId) -> String {
     format!("{id:x}")
 }
 
-fn flag(value: bool) -> f64 {
+fn to_gauge(value: bool) -> f64 {
     f64::from(u8::from(value))
 }
 
@@ -69,7 +69,7 @@ fn identity(member: &Member, families: &mut Families) {
     let server_version = version::ETCD_VERSION.to_owned();
     add_info("etcd_server_version", "server_version", server_version, families);
     add_info("etcd_server_id", "server_id", hex(member.replication.member_id), families);
-    if let Some(cluster) = &member.directory.current().cluster_version {
+    if let Some(cluster) = &member.member_list.current().cluster_version {
         // Major and minor only, as in etcd.
         let short = cluster.rsplit_once('.').map_or(&**cluster, |(short, _)| short);
         add_info("etcd_cluster_version", "cluster_version", short.to_owned(), families);
@@ -87,7 +87,7 @@ fn identity(member: &Member, families: &mut Families) {
         member.options.features.iter().map(|feature| {
             let stage = if feature.is_alpha { "ALPHA" } else { "BETA" };
             let labels = vec![("name", feature.name.to_owned()), ("stage", stage.to_owned())];
-            (labels, flag(feature.is_enabled))
+            (labels, to_gauge(feature.is_enabled))
         }),
     );
 }
@@ -96,12 +96,12 @@ fn leadership(member: &Member, families: &mut Families) {
     let leader = member.replication.leader();
     let committed = member.replication.status().committed.map_or(0, |last| last.index + 1);
     let applied = member.applied_index();
-    // The status may lag, and whatever is applied is also committed.
+    // The Raft status may be stale. The commit index is never below the applied index.
     let committed = committed.max(applied);
     for (name, value) in [
-        ("etcd_server_has_leader", flag(leader.is_some())),
-        ("etcd_server_is_leader", flag(leader == Some(member.replication.member_id))),
-        ("etcd_server_is_learner", flag(member.is_learner())),
+        ("etcd_server_has_leader", to_gauge(leader.is_some())),
+        ("etcd_server_is_leader", to_gauge(leader == Some(member.replication.member_id))),
+        ("etcd_server_is_learner", to_gauge(member.is_learner())),
         ("etcd_server_proposals_committed_total", committed as f64),
         ("etcd_server_proposals_applied_total", applied as f64),
         ("metastore_apply_backlog_entries", (committed - applied) as f64),
@@ -114,22 +114,22 @@ fn leadership(member: &Member, families: &mut Families) {
     }
 }
 
-fn peer_labels(member: &Member, other: u64) -> Labels {
+fn peer_labels(member: &Member, other: MemberId) -> Labels {
     vec![("Local", hex(member.replication.member_id)), ("Remote", hex(other))]
 }
 
 fn peers(member: &Member, families: &mut Families) {
-    let directory = member.directory.current();
+    let member_list = member.member_list.current();
     families.add_all(
         "etcd_network_known_peers",
-        directory.members.keys().map(|id| (peer_labels(member, *id), 1.0)),
+        member_list.members.keys().map(|id| (peer_labels(member, *id), 1.0)),
     );
-    let others = || directory.members.keys().filter(|id| **id != member.replication.member_id);
+    let others = || member_list.members.keys().filter(|id| **id != member.replication.member_id);
     families.add_all(
         "etcd_network_active_peers",
         others().map(|id| {
             let active = member.replication.contacts.active_for(*id).is_some();
-            (peer_labels(member, *id), flag(active))
+            (peer_labels(member, *id), to_gauge(active))
         }),
     );
     let last = member.replication.status().last_log.map_or(0, |last| last.index + 1);
@@ -187,7 +187,7 @@ fn transfers(
 ) {
     let TransferValues { in_flight, failed, buckets, total } = transfers;
     let succeeded: u64 = buckets.iter().sum();
-    let name = |what: &str| format!("etcd_network_snapshot_{direction}_{what}");
+    let name = |suffix: &str| format!("etcd_network_snapshot_{direction}_{suffix}");
     if succeeded + failed + in_flight > 0 {
         families.add_labelled(&name("inflights_total"), labels(), *in_flight as f64);
     }

@@ -1,6 +1,6 @@
 //! Recent metrics and events of all members, sampled every five seconds.
 //!
-//! Each member stores its own. The member that serves the request gathers them.
+//! Each member stores its own samples. The member that serves `/recent.json` collects them from its peers.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -23,17 +23,17 @@ use crate::Member;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 /// Enough for 15 minutes.
-const MEASUREMENTS_MAX: usize = 181;
-/// Timeout for fetching a peer's samples. They are omitted if it expires.
+const SAMPLES_MAX: usize = 181;
+/// Timeout for fetching a peer's samples. On timeout, the response omits them.
 const PEER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Unix time, requests per second, p50 and p99 request latency, p99 log sync latency, bytes in use, watchers, CPU cores
 /// in use, revision. Latencies are in seconds, or NaN (`null` in JSON) without data.
-type Measurement = [f64; 9];
+type Sample = [f64; 9];
 
 /// This member's latest samples.
 #[derive(Debug, Default)]
-pub(crate) struct Recent(Mutex<VecDeque<Measurement>>);
+pub(crate) struct Recent(Mutex<VecDeque<Sample>>);
 
 /// Rounds to microseconds to keep the response small.
 fn round_to_micros(seconds: Option<f64>) -> f64 {
@@ -46,22 +46,22 @@ fn cpu_seconds() -> f64 {
 }
 
 /// Takes a sample every five seconds.
-pub(crate) async fn measure(member: Arc<Member>) {
+pub(crate) async fn sample_periodically(member: Arc<Member>) {
     let id = member.replication.member_id;
     event(Level::Info, format!("{id:x} started"));
     let mut ticks = tokio::time::interval(INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut before = Instant::now();
+    let mut sampled_at = Instant::now();
     let mut cpu = cpu_seconds();
     while !member.replication.is_stopping() {
         ticks.tick().await;
         let requests = METRICS.request_duration.recent.take();
         let syncs = LOG_SYNCS.take();
-        let seconds = before.elapsed().as_secs_f64().max(1.0);
-        before = Instant::now();
+        let seconds = sampled_at.elapsed().as_secs_f64().max(1.0);
+        sampled_at = Instant::now();
         let cpu_before = std::mem::replace(&mut cpu, cpu_seconds());
         let reader = member.keyspace.reader();
-        let measurement = [
+        let sample = [
             now().round(),
             (requests.count() as f64 / seconds * 10.0).round() / 10.0,
             round_to_micros(requests.quantile(0.5)),
@@ -72,11 +72,11 @@ pub(crate) async fn measure(member: Arc<Member>) {
             round_to_micros(Some((cpu - cpu_before) / seconds)),
             reader.revision() as f64,
         ];
-        let mut measurements = member.recent.0.lock();
-        if measurements.len() == MEASUREMENTS_MAX {
-            measurements.pop_front();
+        let mut samples = member.recent.0.lock();
+        if samples.len() == SAMPLES_MAX {
+            samples.pop_front();
         }
-        measurements.push_back(measurement);
+        samples.push_back(sample);
     }
 }
 
@@ -87,12 +87,11 @@ impl Member {
         let now = now();
         let since = now - f64::from(seconds);
         let disk = self.disk_space();
-        let measurements = self.recent.0.lock();
-        let measurements: Vec<&Measurement> =
-            measurements.iter().filter(|measurement| measurement[0] > since).collect();
+        let samples = self.recent.0.lock();
+        let samples: Vec<&Sample> = samples.iter().filter(|sample| sample[0] > since).collect();
         json!({
             "time": now,
-            "runs_for_seconds": self.started.elapsed().as_secs(),
+            "uptime_seconds": self.started.elapsed().as_secs(),
             "version": version::METASTORE_VERSION,
             "is_ready": *self.ready.borrow(),
             "resident_bytes": process::resident_bytes(),
@@ -105,7 +104,7 @@ impl Member {
             "storage_problem": self.health.problem(),
             // 0 except on the leader.
             "mirror_source_revision": METRICS.mirror_source_revision.get(),
-            "measurements": measurements,
+            "measurements": samples,
             "events": events_since(since),
         })
     }
@@ -114,13 +113,13 @@ impl Member {
     /// members. An anonymous client gets only what `/metrics` and `/health` of this member reveal.
     ///
     /// # Errors
-    /// An [`EngineError`] other than corruption, if the key count cannot be read.
+    /// An [`EngineError`] other than corruption, if the key count cannot be read. Return it to the client.
     pub async fn recent(&self, seconds: u32, is_anonymous: bool) -> Result<Value, EngineError> {
         let id = self.replication.member_id;
-        let mut members = self.directory.list();
+        let mut members = self.member_list.list();
         // Until it has joined, a member is not in its own list.
-        if members.iter().all(|record| record.id != id) {
-            members.push(MemberRecord { id, ..MemberRecord::default() });
+        if members.iter().all(|record| record.id() != id) {
+            members.push(MemberRecord { id: id.0, ..MemberRecord::default() });
         }
         let members = members.iter().map(|record| self.recent_of(record, seconds, is_anonymous));
         let members = futures::future::join_all(members).await;
@@ -136,7 +135,7 @@ impl Member {
         Ok(json!({
             "cluster": format!("{:x}", keyspace.cluster_id()),
             "member": format!("{:x}", self.replication.member_id),
-            "has_joined": self.directory.current().members.contains_key(&id),
+            "has_joined": self.member_list.current().members.contains_key(&id),
             "has_leader": leader.is_some(),
             "leader": leader.filter(|leader| !is_anonymous || *leader == id).map(|id| format!("{id:x}")),
             "etcd_version": version::ETCD_VERSION,
@@ -156,11 +155,11 @@ impl Member {
     }
 
     async fn recent_of(&self, record: &MemberRecord, seconds: u32, is_anonymous: bool) -> Value {
-        let silent = self.replication.contacts.silent_for(record.id);
-        let is_local = record.id == self.replication.member_id;
+        let silent_for = self.replication.contacts.silent_for(record.id());
+        let is_local = record.id() == self.replication.member_id;
         let mut record = record.clone();
         if is_local {
-            // The cluster may not have them yet.
+            // The name and client URLs may not be in the member list yet.
             record.name.clone_from(&self.options.name);
             record.client_urls.clone_from(&self.options.client_urls);
         }
@@ -173,11 +172,11 @@ impl Member {
                 recent["events"] = json!([]);
             }
             Some(recent)
-        } else if silent.is_none() && !is_anonymous {
+        } else if silent_for.is_none() && !is_anonymous {
             let request = Bytes::copy_from_slice(&seconds.to_be_bytes());
             let consensus = &self.replication.consensus;
             let call = PeerCall::Recent as u32;
-            let response = consensus.call_peer(record.id, call, request, PEER_TIMEOUT);
+            let response = consensus.call_peer(record.id(), call, request, PEER_TIMEOUT);
             // Older versions do not support this call.
             response.await.ok().and_then(|response| serde_json::from_slice(&response).ok())
         } else {
@@ -189,7 +188,7 @@ impl Member {
             "peer_urls": record.peer_urls,
             "client_urls": record.client_urls,
             "is_learner": record.is_learner,
-            "silent_for_seconds": silent.map(|silent| silent.as_secs_f64().round()),
+            "silent_for_seconds": silent_for.map(|silent_for| silent_for.as_secs_f64().round()),
             "recent": recent,
         })
     }

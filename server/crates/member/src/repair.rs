@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use metastore_consensus::StorageHealth;
 use metastore_data_directory::health::Part;
+use metastore_proto::MemberId;
 use metastore_proto::etcdserverpb::StatusResponse;
 use metastore_proto::storage_status::is_intact;
 use metastore_proto::v1::ScrubResponse;
@@ -16,7 +17,7 @@ use crate::Member;
 
 /// How often the storage health record is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Election timeouts between attempts. A failed leadership transfer costs an election.
+/// The retry delay, in election timeouts. It is long because a failed leadership transfer causes an election.
 const RETRY_ELECTION_TIMEOUTS: u32 = 3;
 
 /// Resolves when the member should restart to repair itself. Meanwhile, a corrupt leader transfers its leadership.
@@ -46,10 +47,10 @@ impl Member {
         let voters = self.replication.consensus.voters();
         // A member that is catching up replays outdated memberships.
         if !voters.is_empty() && self.health.recovery().is_none() {
-            let directory = self.directory.current();
+            let member_list = self.member_list.current();
             let others = voters.iter().filter(|id| **id != self.replication.member_id);
-            let records: Option<Vec<_>> = others.map(|id| directory.members.get(id)).collect();
-            // The member directory may lag behind the log.
+            let records: Option<Vec<_>> = others.map(|id| member_list.members.get(id)).collect();
+            // The member list may lag behind the log.
             if let Some(records) = records {
                 let urls = records.into_iter().flat_map(|member| member.peer_urls.clone());
                 self.health.set_peer_urls(urls.collect());
@@ -57,7 +58,7 @@ impl Member {
         }
     }
 
-    async fn is_intact(&self, member: u64) -> bool {
+    async fn is_intact(&self, member: MemberId) -> bool {
         self.status_of(member).await.is_ok_and(|status| is_intact(&status.errors))
     }
 
@@ -92,12 +93,12 @@ impl Member {
         let Some(leader) = leader else {
             return false;
         };
-        // Address the leader through consensus, because the member directory is empty during a repair.
+        // Address the leader through consensus, because the member list is empty during a repair.
         let call = async |call: PeerCall, timeout: Duration| {
             let consensus = &self.replication.consensus;
             consensus.call_peer(leader, call as u32, Bytes::new(), timeout).await.ok()
         };
-        let status = call(PeerCall::Status, self.replication.report_timeout()).await;
+        let status = call(PeerCall::Status, self.replication.status_timeout()).await;
         let status = status.and_then(|body| PeerResponse::read(body).ok());
         if !status.is_some_and(|status: StatusResponse| is_intact(&status.errors)) {
             return false;
@@ -106,7 +107,7 @@ impl Member {
             return true;
         }
         // No timeout, because scrub time grows with the store. A leader whose disk hangs loses its leadership anyway.
-        let is_replaced = async {
+        let leader_changed = async {
             while self.replication.leader() == Some(leader) {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
@@ -114,7 +115,7 @@ impl Member {
         let scrub = tokio::select! {
             biased;
             body = call(PeerCall::Scrub, Duration::MAX) => body.and_then(|body| PeerResponse::read(body).ok()),
-            () = is_replaced => None,
+            () = leader_changed => None,
         };
         scrub.is_some_and(|response: ScrubResponse| response.corruption.is_empty())
     }

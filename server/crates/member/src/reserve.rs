@@ -1,7 +1,7 @@
 //! Reserved disk space, so that a member with a full disk can still restart, delete and compact.
 //!
 //! The reserve is a preallocated file that is deleted at startup if the disk is full. Clients must not use up the
-//! freed space until it can be recreated. See docs/decisions/2026-12-26-disk-reserve.md.
+//! freed space until the reserve can be recreated. See docs/decisions/2026-12-26-disk-reserve.md.
 
 use std::fs::{self, File};
 use std::io;
@@ -18,7 +18,7 @@ use crate::status::DISK_IS_LOW;
 
 const FILE_NAME: &str = "reserve";
 /// Enough for a log segment and a memtable flush.
-const WORKING_BYTES: u64 = 128 << 20;
+const HEADROOM_BYTES: u64 = 128 << 20;
 /// No reserve is created above this much free space, so that copies of the directory do not include it.
 const SKIP_ABOVE_FREE_BYTES: u64 = 4 << 30;
 /// How often the free space is checked.
@@ -28,13 +28,13 @@ const INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) fn free_and_reserve_bytes(directory: &Path) -> io::Result<(u64, u64)> {
     let disk = statvfs(directory)?;
     let free = if rustix::process::geteuid().is_root() { disk.f_bfree } else { disk.f_bavail };
-    Ok((free * disk.f_frsize, WORKING_BYTES.min(disk.f_blocks * disk.f_frsize / 4)))
+    Ok((free * disk.f_frsize, HEADROOM_BYTES.min(disk.f_blocks * disk.f_frsize / 4)))
 }
 
 /// Frees the reserve if the disk is nearly full. Call it at startup, before any write.
 pub fn release_if_needed(member_directory: &Path) {
     if let Ok((free, _)) = free_and_reserve_bytes(member_directory)
-        && free < WORKING_BYTES
+        && free < HEADROOM_BYTES
         && fs::remove_file(member_directory.join(FILE_NAME)).is_ok()
     {
         tracing::warn!(
@@ -52,13 +52,13 @@ fn replenish(member_directory: &Path) -> io::Result<bool> {
         return Ok(false);
     }
     let (free, bytes) = free_and_reserve_bytes(member_directory)?;
-    if (bytes + WORKING_BYTES..SKIP_ABOVE_FREE_BYTES).contains(&free) {
+    if (bytes + HEADROOM_BYTES..SKIP_ABOVE_FREE_BYTES).contains(&free) {
         fallocate(File::create(&path)?, FallocateFlags::empty(), 0, bytes)?;
     }
     Ok(free < bytes / 4 * 3)
 }
 
-/// Maintains the reserve, and blocks growth of the store unless a quorum has enough space.
+/// Maintains the reserve, and rejects puts while the local disk is nearly full and no quorum has enough space.
 pub async fn maintain(member: Arc<Member>, member_directory: PathBuf) {
     let space = member.keyspace.space();
     let mut has_warned = false;
@@ -72,8 +72,10 @@ pub async fn maintain(member: Arc<Member>, member_directory: PathBuf) {
             false
         });
         space.disk_is_low.store(is_low, Ordering::Relaxed);
-        let disks_are_full = is_low && !quorum_has_space(&member).await;
-        if !space.disks_are_full.swap(disks_are_full, Ordering::Relaxed) && disks_are_full {
+        let quorum_lacks_space = is_low && !quorum_has_space(&member).await;
+        if !space.quorum_lacks_space.swap(quorum_lacks_space, Ordering::Relaxed)
+            && quorum_lacks_space
+        {
             tracing::warn!("the disk is nearly full: rejecting puts until there is space");
         }
         if !member.replication.sleep(INTERVAL).await {

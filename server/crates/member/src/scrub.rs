@@ -22,7 +22,7 @@ use crate::disk::file_bytes;
 
 /// How often the schedule is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Minimum delay before a scheduled scrub that did not pass is retried, unless `--scrub-interval` is shorter.
+/// Minimum delay before retrying a failed scheduled scrub, unless `--scrub-interval` is shorter.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60 * 60);
 /// Initial delay before a scrub rechecks detected corruption.
 const RECHECK_INTERVAL_MIN: Duration = Duration::from_secs(10);
@@ -47,7 +47,7 @@ pub enum ScrubRate {
 
 /// Serializes a member's scrubs.
 #[derive(Default)]
-pub(crate) struct Scrubs {
+pub(crate) struct ScrubState {
     /// Held during a scrub.
     running: parking_lot::Mutex<()>,
     /// The number of running or queued urgent scrubs. They also unthrottle the scrub ahead of them.
@@ -58,7 +58,7 @@ impl Member {
     /// Runs a scrub, once any scrub in progress has finished. Corruption is reported in the response.
     ///
     /// # Errors
-    /// The I/O error if the scrub cannot complete, for example on a full disk. `Stopped` if its thread has died.
+    /// An I/O error if the scrub cannot complete, as on a full disk, or `Stopped` if its thread has died. Safe to retry.
     pub async fn scrub(self: &Arc<Self>, rate: ScrubRate) -> Result<ScrubResponse, RequestError> {
         if !self.options.has_threads {
             return self.scrub_blocking(ScrubRate::Urgent);
@@ -118,7 +118,7 @@ impl Member {
         };
         let reason = match engines.verify(&snapshot.directory, throttle) {
             Ok(actual) if actual == snapshot.applied => return Ok(None),
-            Ok(actual) => format!("it holds {actual:?} instead of {:?}", snapshot.applied),
+            Ok(actual) => format!("it is at {actual:?} instead of {:?}", snapshot.applied),
             Err(EngineError::Corrupt(reason)) => reason,
             Err(error) => return Err(error.into()),
         };
@@ -138,18 +138,18 @@ impl Member {
             }
             METRICS.scrub_bytes.inc_by(std::mem::take(&mut read) as u64);
             if rate > 0 && self.scrubs.urgent.load(Ordering::Relaxed) == 0 {
-                let due = Duration::from_secs_f64(cost as f64 / rate as f64);
-                thread::sleep(due.saturating_sub(burst_started.elapsed()));
+                let budget = Duration::from_secs_f64(cost as f64 / rate as f64);
+                thread::sleep(budget.saturating_sub(burst_started.elapsed()));
             }
             (cost, burst_started) = (0, Instant::now());
         }
     }
 
-    /// Removes the files that repairs have quarantined. Keeps those of the latest repair, unless `includes_last`.
-    async fn remove_quarantined_files(&self, includes_last: bool) {
+    /// Removes the files that repairs have quarantined. Keeps those of the latest repair, unless `include_latest`.
+    async fn remove_quarantined_files(&self, include_latest: bool) {
         let parents = self.options.quarantine_directories.iter();
         let listed =
-            parents.flat_map(|parent| quarantine_directories(&self.health, parent, includes_last));
+            parents.flat_map(|parent| quarantine_directories(&self.health, parent, include_latest));
         for directory in listed.collect::<Vec<_>>() {
             tracing::warn!(directory = %directory.display(), "removing quarantined files");
             let removed = tokio::task::spawn_blocking(move || std::fs::remove_dir_all(directory));
@@ -175,7 +175,7 @@ pub(crate) async fn clean_up_after_repair(member: Arc<Member>) {
     else {
         return;
     };
-    // The snapshot may not fit next to the old files. But they may be the best copy until the leader has verified its own.
+    // The incoming snapshot may need the space of the quarantined files. Keep them until the leader passes a scrub.
     let mut needs_space = member.is_short_of_space(REPAIR_SPACE_FACTOR);
     let mut warned_at = tokio::time::Instant::now();
     while member.health.recovery().is_some() {

@@ -15,41 +15,39 @@ use metastore_consensus::state_machine::{
 };
 use metastore_data_directory::applied_position::{self, APPLIED_KEY};
 use metastore_data_directory::engines::EngineDirectory;
-use metastore_data_directory::members::Directory;
+use metastore_data_directory::members::MemberList;
 use metastore_keyspace::State;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::internal::command::Request;
 use metastore_proto::internal::{Command, MemberRecord, MembershipCommand, cutover_step};
-use metastore_proto::version::METASTORE_VERSION;
-use metastore_proto::{LogIndex, Term};
+use metastore_proto::{LogIndex, MemberId, Term};
 use metastore_replication::PendingRequests;
 use metastore_store::engine::{EngineError, SharedEngine, Table};
 use metastore_telemetry::metrics::{self, METRICS};
 use parking_lot::Mutex;
 use prost::Message;
 
-use crate::check_keyspace;
-use crate::cluster::MemberDirectory;
-use crate::cluster::directory::is_cluster_request;
+use crate::cluster::SharedMemberList;
+use crate::cluster::member_list::is_cluster_request;
+use crate::{CommandError, check_keyspace};
 
 /// The result of a cluster request: the new member list.
 pub type MemberListResult = Result<Vec<MemberRecord>, EtcdError>;
 
 /// The state machine of a member.
 pub struct StateMachine {
-    member_id: u64,
+    member_id: MemberId,
     keyspace: Arc<State>,
     applied: ArcSwap<AppliedState>,
     engines: EngineDirectory,
-    /// The snapshot for followers whose entries have been purged.
+    /// The snapshot for followers that need entries already purged from the log.
     snapshot: Mutex<Option<SnapshotFiles>>,
     /// The members, as of the last applied command.
-    pub directory: Arc<MemberDirectory>,
+    pub member_list: Arc<SharedMemberList>,
     /// Cluster requests waiting for their commands to be applied locally.
     pub pending_requests: PendingRequests<MemberListResult>,
 }
 
-/// A committed entry, decoded.
 struct Entry {
     position: LogPosition,
     payload: Payload,
@@ -65,41 +63,29 @@ enum Payload {
 /// Decodes a message that all members must apply identically.
 ///
 /// # Errors
-/// Fails on malformed input or unknown fields. prost would skip those, and this member would diverge from newer ones.
+/// Fails on malformed input or unknown fields. Skipping fields, as prost does, would diverge from newer members.
 /// Members write a canonical encoding, so unknown fields show up as a shorter re-encoding.
-fn decode_replicated<M: Message + Default>(bytes: Bytes) -> Result<M, String> {
+fn decode_replicated<M: Message + Default>(bytes: Bytes) -> Result<M, CommandError> {
     let length = bytes.len();
-    let message = M::decode(bytes).map_err(|error| {
-        format!(
-            "it is damaged ({error}): replace this member, or restore a snapshot; keep its data \
-            directory until then"
-        )
-    })?;
+    let message = M::decode(bytes).map_err(CommandError::Damaged)?;
     if message.encoded_len() == length {
         return Ok(message);
     }
-    Err(needs_newer_version())
-}
-
-fn needs_newer_version() -> String {
-    format!(
-        "a newer version wrote it, with fields that version {METASTORE_VERSION} does not support: start this member with the version of \
-         its leader"
-    )
+    Err(CommandError::UnknownFields)
 }
 
 /// Decodes a command from the log.
 ///
 /// # Errors
-/// A message if the command is malformed, or needs a newer version.
-pub(crate) fn read_command(bytes: Bytes) -> Result<Command, String> {
+/// Fails if the command is malformed, or needs a newer version.
+pub(crate) fn decode_command(bytes: Bytes) -> Result<Command, CommandError> {
     let command: Command = decode_replicated(bytes)?;
     check_keyspace(command.keyspace)?;
     // prost would decode an unknown step as the default one.
     if let Some(Request::CutoverStep(step)) = &command.request
         && !cutover_step::Step::is_valid(step.step)
     {
-        return Err(needs_newer_version());
+        return Err(CommandError::UnknownFields);
     }
     Ok(command)
 }
@@ -114,7 +100,7 @@ impl Entry {
             payload: match entry.payload {
                 EntryPayload::Blank => Payload::Blank,
                 EntryPayload::Command(bytes) => {
-                    Payload::Command(read_command(bytes).map_err(cannot_apply)?)
+                    Payload::Command(decode_command(bytes).map_err(cannot_apply)?)
                 }
                 EntryPayload::Membership(bytes) => {
                     Payload::Membership(decode_replicated(bytes).map_err(cannot_apply)?)
@@ -142,12 +128,12 @@ impl Entry {
 
 /// How many of the entries can be applied and published as one batch.
 ///
-/// An auth change gets its own batch. Readers check permissions and then read keys, and must not see one from before
-/// the change and the other from after it.
+/// An auth change gets its own batch. Readers check permissions and then read keys, and both reads must be on the
+/// same side of the change.
 fn batch_len(entries: &[Entry]) -> usize {
     match entries.iter().position(Entry::changes_auth) {
         Some(0) => 1,
-        Some(before) => before,
+        Some(index) => index,
         None => entries.len(),
     }
 }
@@ -156,9 +142,9 @@ impl StateMachine {
     /// Opens the state machine on the engine that `keyspace` already uses.
     ///
     /// # Errors
-    /// An [`EngineError`] if the snapshots, the applied position or the member list are unreadable or corrupt.
+    /// A fatal [`EngineError`] if the snapshots, the applied position or the member list are unreadable or corrupt.
     pub fn open(
-        member_id: u64,
+        member_id: MemberId,
         engines: EngineDirectory,
         keyspace: Arc<State>,
         pending_requests: PendingRequests<MemberListResult>,
@@ -170,7 +156,7 @@ impl StateMachine {
             applied: ArcSwap::from_pointee(applied_position::read(&reader)?),
             engines,
             snapshot: Mutex::new(snapshot),
-            directory: Arc::new(MemberDirectory::new(Directory::load(&reader)?)),
+            member_list: Arc::new(SharedMemberList::new(MemberList::load(&reader)?)),
             keyspace,
             pending_requests,
         })
@@ -214,13 +200,13 @@ impl StateMachine {
         let mut state = AppliedState::clone(&self.applied.load());
         let mut responders = Vec::with_capacity(entries.len());
         let mut results = Vec::new();
-        let mut before = Instant::now();
+        let mut started = Instant::now();
         for entry in entries {
             let position = entry.position;
             assert!(
                 state.position.is_none_or(|applied| applied.index + 1 == position.index),
                 "entry {position:?} does not follow the applied {:?}: the log and the state \
-                 machine of this member are out of step",
+                 machine of this member are inconsistent",
                 state.position
             );
             state.position = Some(position);
@@ -228,12 +214,12 @@ impl StateMachine {
             match entry.payload {
                 Payload::Blank => {}
                 Payload::Command(mut command) => {
-                    let is_local = command.origin_member == self.member_id;
+                    let is_local = command.origin_member == self.member_id.0;
                     let kind = command.request.as_ref().map(metrics::request_kind);
                     let rejection =
                         match command.request.take_if(|request| is_cluster_request(request)) {
                             Some(request) => {
-                                let members = self.directory.apply(batch.applier(), request);
+                                let members = self.member_list.apply(batch.applier(), request);
                                 let rejection = members.as_ref().err().copied();
                                 if is_local {
                                     results.push((command.request_id, members));
@@ -247,15 +233,15 @@ impl StateMachine {
                                 is_local,
                             )?,
                         };
-                    observe_apply(kind, rejection, &mut before);
+                    observe_apply(kind, rejection, &mut started);
                 }
                 Payload::Membership(command) => {
                     state.membership = memberships
                         .next()
                         .expect("consensus passes one encoding for each membership entry");
                     let (origin, request_id) = (command.origin_member, command.request_id);
-                    let members = self.directory.apply_membership(batch.applier(), command);
-                    if origin == self.member_id {
+                    let members = self.member_list.apply_membership(batch.applier(), command);
+                    if origin == self.member_id.0 {
                         results.push((request_id, Ok(members)));
                     }
                 }
@@ -280,12 +266,12 @@ impl StateMachine {
     }
 
     /// Reports corruption, so that the member repairs itself on restart.
-    fn failed(&self, error: &EngineError) -> StateMachineError {
+    fn report_error(&self, error: &EngineError) -> StateMachineError {
         self.engines.health().check(error);
         StateMachineError(error.to_string())
     }
 
-    /// The store's part of the data directory.
+    /// Manages the store and snapshot subdirectories of the data directory.
     pub(crate) const fn engines(&self) -> &EngineDirectory {
         &self.engines
     }
@@ -320,7 +306,7 @@ impl StateMachine {
         self.retain_newer_snapshot(snapshot);
         self.keyspace.replace(engine)?;
         let reader = self.keyspace.reader();
-        self.directory.replace(Directory::load(&reader)?);
+        self.member_list.replace(MemberList::load(&reader)?);
         self.applied.store(Arc::new(applied_position::read(&reader)?));
         Ok(())
     }
@@ -330,10 +316,10 @@ impl StateMachine {
 fn observe_apply(
     kind: Option<metrics::RequestKind>,
     rejection: Option<EtcdError>,
-    before: &mut Instant,
+    started: &mut Instant,
 ) {
     let now = Instant::now();
-    let elapsed = now - std::mem::replace(before, now);
+    let elapsed = now - std::mem::replace(started, now);
     if let Some(kind) = kind {
         let success = matches!(rejection, None | Some(EtcdError::Compacted));
         METRICS.apply_duration.observe(kind, success, elapsed.as_secs_f64());
@@ -350,11 +336,11 @@ impl state_machine::StateMachine for StateMachine {
         entries: Vec<CommittedEntry>,
         memberships: Vec<Bytes>,
     ) -> Result<(), StateMachineError> {
-        self.apply_all(entries, memberships).map_err(|error| self.failed(&error))
+        self.apply_all(entries, memberships).map_err(|error| self.report_error(&error))
     }
 
     fn build_snapshot(&self) -> Result<SnapshotFiles, StateMachineError> {
-        self.build().map_err(|error| self.failed(&error))
+        self.build().map_err(|error| self.report_error(&error))
     }
 
     fn current_snapshot(&self) -> Option<SnapshotFiles> {
@@ -364,7 +350,7 @@ impl state_machine::StateMachine for StateMachine {
     }
 
     fn incoming_directory(&self) -> Result<PathBuf, StateMachineError> {
-        self.engines.incoming_directory().map_err(|error| self.failed(&error))
+        self.engines.incoming_directory().map_err(|error| self.report_error(&error))
     }
 
     fn verify_snapshot(
@@ -393,7 +379,7 @@ impl state_machine::StateMachine for StateMachine {
         METRICS.snapshot_apply_in_progress.set(1);
         let result = self.install(directory);
         METRICS.snapshot_apply_in_progress.set(0);
-        result.map_err(|error| self.failed(&error))?;
+        result.map_err(|error| self.report_error(&error))?;
         METRICS.received_snapshot_install.observe(started.elapsed().as_secs_f64());
         tracing::info!("incoming-leader-snapshot-index" = index, "applied snapshot");
         let installed = self.applied();

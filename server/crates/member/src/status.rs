@@ -6,7 +6,7 @@ use bytes::Bytes;
 use metastore_keyspace::alarms;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::{DowngradeInfo, StatusResponse};
-use metastore_proto::{RequestError, version};
+use metastore_proto::{MemberId, RequestError, version};
 use metastore_replication::PeerCall;
 
 use crate::Member;
@@ -18,13 +18,13 @@ impl Member {
     /// The response to Maintenance.Status.
     ///
     /// # Errors
-    /// An engine error if the store's size cannot be read.
+    /// An engine error if the store's size cannot be read. Return it to the client.
     pub fn status(&self) -> Result<StatusResponse, RequestError> {
         let keyspace = &self.keyspace;
         let status = self.replication.status();
         let size = keyspace.reader().size()?;
         let applied = self.applied_index();
-        let directory = self.directory.current();
+        let member_list = self.member_list.current();
         let mut errors = Vec::new();
         if status.leader.is_none() {
             errors.push(EtcdError::NoLeader.text().to_owned());
@@ -40,36 +40,36 @@ impl Member {
             header: Some(keyspace.header()),
             version: version::ETCD_VERSION.to_owned(),
             db_size: size.physical_bytes.cast_signed(),
-            leader: status.leader.unwrap_or_default(),
-            // The status may lag, and whatever is applied is also committed.
+            leader: status.leader.unwrap_or_default().0,
+            // The Raft status may be stale. The commit index is never below the applied index.
             raft_index: status.committed.map_or(0, |position| position.index + 1).max(applied),
             raft_term: keyspace.mirror().term(status.term),
             raft_applied_index: applied,
             errors,
             db_size_in_use: size.used_bytes.cast_signed(),
             is_learner: self.is_learner(),
-            storage_version: directory
+            storage_version: member_list
                 .storage_version()
                 .map(|version| version.to_string())
                 .unwrap_or_default(),
             db_size_quota: keyspace.space().quota_bytes().map_or(-1, u64::cast_signed),
             is_mirroring: keyspace.is_mirroring(),
             downgrade_info: Some(DowngradeInfo {
-                enabled: directory.downgrade_target.is_some(),
-                target_version: directory.downgrade_target.clone().unwrap_or_default(),
+                enabled: member_list.downgrade_target.is_some(),
+                target_version: member_list.downgrade_target.clone().unwrap_or_default(),
             }),
         })
     }
 
-    /// Returns the status of the given member, or of this member for 0.
+    /// Returns the status of the given member, or of this member if the ID is 0.
     ///
     /// # Errors
-    /// `MemberNotFound`, `Unknown` if the member is unreachable, or an engine error.
-    pub async fn status_of(&self, member: u64) -> Result<StatusResponse, RequestError> {
+    /// `MemberNotFound`, an engine error, or `Unknown` if the member is unreachable, which can be retried.
+    pub async fn status_of(&self, member: MemberId) -> Result<StatusResponse, RequestError> {
         if self.is_this_member(member) {
             return self.status();
         }
-        let timeout = self.replication.report_timeout();
+        let timeout = self.replication.status_timeout();
         self.call_member(member, PeerCall::Status, Bytes::new(), timeout).await
     }
 }

@@ -30,12 +30,12 @@ use crate::{Member, corruption, defragment, recent, scrub};
 const LEASE_TICK: Duration = Duration::from_millis(500);
 /// Maximum revocations per tick, which makes 1000 per second.
 const REVOKES_PER_TICK: usize = 500;
-/// How often expired tokens are removed. Their expiry is exact regardless.
+/// How often expired tokens are removed. A token is rejected as soon as it expires, even before its removal.
 const TOKEN_TICK: Duration = Duration::from_secs(1);
-/// Checks for due progress notifications per progress interval.
+/// How many times per progress interval the watch hub checks for due notifications.
 const PROGRESS_TICKS: u32 = 10;
 /// How often open file descriptors are counted, as in etcd.
-const FILES_INTERVAL: Duration = Duration::from_secs(10 * 60);
+const FILE_DESCRIPTOR_CHECK_INTERVAL: Duration = Duration::from_secs(10 * 60);
 /// Delay before retrying an internal proposal.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -52,7 +52,7 @@ pub fn start(member: &Arc<Member>, bootstrap: Option<Bootstrap>) {
         expire_tokens(clone_member()).boxed(),
         monitor_quota(clone_member()).boxed(),
         monitor_file_descriptors(clone_member()).boxed(),
-        recent::measure(clone_member()).boxed(),
+        recent::sample_periodically(clone_member()).boxed(),
         defragment_at_start(clone_member()).boxed(),
         defragment::replace_oversized_snapshots(clone_member()).boxed(),
         scrub::run(clone_member()).boxed(),
@@ -75,7 +75,7 @@ pub fn start(member: &Arc<Member>, bootstrap: Option<Bootstrap>) {
 /// Spawns the background threads. They call `fatal` if the process must exit.
 ///
 /// # Errors
-/// An I/O error if a thread cannot be spawned.
+/// An I/O error if a thread cannot be spawned. The process must exit.
 pub fn start_threads(
     member: &Arc<Member>,
     fatal: impl Fn(String) + Clone + Send + 'static,
@@ -113,7 +113,7 @@ async fn propose_until_done(member: &Arc<Member>, request: Request, what: &str) 
     }
 }
 
-/// Reacts to leader changes: logs them, promotes or demotes the lessor, and runs a new leader's duties.
+/// Reacts to leader changes: logs them, promotes or demotes the lessor, and bootstraps a new cluster.
 pub async fn monitor_leadership(member: Arc<Member>, bootstrap: Option<Bootstrap>) {
     let mut status = member.replication.watch_status();
     let mut leader_term = None;
@@ -173,18 +173,18 @@ fn record_leadership(member: &Member, lost_leader_at: Option<tokio::time::Instan
 async fn begin_leadership(member: &Arc<Member>, term: Term, bootstrap: Option<Bootstrap>) {
     let mut status = member.replication.watch_status();
     let mirror = member.keyspace.mirror();
-    let duties = async {
+    let promote_lessor = async {
         loop {
             // While mirroring, the source cluster decides when leases expire.
             mirror.until_authoritative().await;
-            lead(member, term, bootstrap.clone()).await;
+            promote_lessor_and_bootstrap(member, term, bootstrap.clone()).await;
             tokio::select! {
                 () = mirror.until_mirroring() => {}
                 _ = status.wait_for(|status| status.term != term) => return,
             }
         }
     };
-    tokio::join!(abort_stale_rollback(member, term), duties);
+    tokio::join!(abort_stale_rollback(member, term), promote_lessor);
 }
 
 /// Aborts a rollback that an earlier leader started, so this cluster stays authoritative. This needs no connection to
@@ -211,37 +211,41 @@ async fn abort_stale_rollback(member: &Member, term: Term) {
     }
 }
 
-async fn lead(member: &Arc<Member>, term: Term, bootstrap: Option<Bootstrap>) {
-    let extend = member.replication.election_timeout();
+async fn promote_lessor_and_bootstrap(
+    member: &Arc<Member>,
+    term: Term,
+    bootstrap: Option<Bootstrap>,
+) {
+    let lease_extension = member.replication.election_timeout();
     if !leadership::begin_leadership(
         &member.replication.consensus,
         member.keyspace.leases(),
         term,
-        extend,
+        lease_extension,
     )
     .await
     {
         return;
     }
-    let directory = member.directory.current();
+    let member_list = member.member_list.current();
     if let Some(bootstrap) = bootstrap
-        && directory.members.is_empty()
+        && member_list.members.is_empty()
     {
         propose_until_done(member, Request::Bootstrap(bootstrap), "bootstrap").await;
     }
 }
 
-/// Publishes this member's name and client URLs once it appears in the directory.
+/// Publishes this member's name and client URLs once it appears in the member list.
 pub async fn publish(member: Arc<Member>) {
     let desired = MemberPublish {
-        id: member.replication.member_id,
+        id: member.replication.member_id.0,
         name: member.options.name.clone(),
         client_urls: member.options.client_urls.clone(),
     };
     while !member.replication.is_stopping() {
         let is_published = {
-            let directory = member.directory.current();
-            directory.members.get(&member.replication.member_id).map(|member| {
+            let member_list = member.member_list.current();
+            member_list.members.get(&member.replication.member_id).map(|member| {
                 member.name == desired.name && member.client_urls == desired.client_urls
             })
         };
@@ -377,7 +381,7 @@ pub async fn monitor_quota(member: Arc<Member>) {
     }
 }
 
-/// Warns every ten minutes while 80 % of the file descriptors are in use.
+/// Warns every ten minutes while at least 80% of the file descriptors are in use.
 pub async fn monitor_file_descriptors(member: Arc<Member>) {
     loop {
         if let (Some(used), Some(limit)) = (process::open_files(), process::open_files_max())
@@ -386,13 +390,13 @@ pub async fn monitor_file_descriptors(member: Arc<Member>) {
             tracing::warn!(used, limit, "80% of file descriptors are used");
         }
         tokio::select! {
-            () = tokio::time::sleep(FILES_INTERVAL) => {}
+            () = tokio::time::sleep(FILE_DESCRIPTOR_CHECK_INTERVAL) => {}
             () = member.replication.stopped() => return,
         }
     }
 }
 
-/// Defragments the store at startup, if configured and worthwhile.
+/// Defragments the store at startup, if `--bootstrap-defrag-threshold-megabytes` is reached.
 pub async fn defragment_at_start(member: Arc<Member>) {
     if let Err(error) = member.defragment_at_start().await {
         tracing::error!(%error, "failed to defragment at startup");

@@ -8,8 +8,8 @@
 //! ```
 //!
 //! Until END is applied, ABORT and disarming the alarm undo everything. Every acknowledged write precedes the alarm in
-//! the source's log, so its revision is at most the last one. Writes that the source rejected because of the alarm are
-//! executed here.
+//! the source's log, so it is mirrored before END. Writes that the source rejected because of the alarm are
+//! executed on this cluster.
 
 use std::time::{Duration, Instant};
 
@@ -33,16 +33,16 @@ use crate::source::NO_TIMEOUT;
 use crate::{HEALTH_CHECK_INTERVAL, Mirror};
 
 /// The smallest number of voters that tolerates a failure.
-const SAFE_VOTERS: usize = 3;
+const FAULT_TOLERANT_VOTERS_MIN: usize = 3;
 
 /// Options for a cutover.
 #[derive(Clone, Copy, Debug)]
 pub struct CutoverOptions {
     /// The cutover is aborted if it pauses writes for longer than this.
     pub pause_max: Duration,
-    /// Proceed without contacting the source, which is lost. Data that has not been mirrored is lost too.
+    /// Proceed although the source is unreachable. Writes that have not been mirrored are lost.
     pub accepts_data_loss: bool,
-    /// Proceed despite direct writers. They will get errors.
+    /// Proceed although some clients still write directly to the source. Their writes will fail after the cutover.
     pub accepts_direct_writers: bool,
 }
 
@@ -61,22 +61,30 @@ pub enum CutoverError {
     /// The request must be sent to the leader.
     #[error("this member is not the leader")]
     NotLeader,
-    /// Another one is in progress.
+    /// Another cutover or rollback is in progress.
     #[error("a cutover is already in progress: see `mirror status` for its outcome")]
     Running,
-    /// It was not started.
+    /// A precondition failed. Fix it and retry.
     #[error("not started: {0}")]
     Rejected(String),
     /// The outcome is unknown. The leader will complete or abort it.
     #[error("the result is not known yet, run `mirror status` in a few seconds: {0}")]
     Unknown(String),
-    /// It was aborted.
+    /// The attempt was aborted, and can be retried.
     #[error("cancelled, the authoritative cluster has not changed: {0}")]
     Aborted(String),
 }
 
-fn comparison_error(error: &dyn std::fmt::Display) -> String {
-    format!("the histories of both clusters could not be compared: {error}")
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ComparisonError {
+    #[error("the histories of both clusters could not be compared: {0}")]
+    Failed(String),
+    #[error("the histories of both clusters differ at revision {0}: the mirror must be recreated")]
+    Diverged(i64),
+}
+
+fn comparison_error(error: &dyn std::fmt::Display) -> ComparisonError {
+    ComparisonError::Failed(error.to_string())
 }
 
 /// Generates a cutover id. It is also the alarm's member id, so it must not be 0, which means all members.
@@ -91,7 +99,7 @@ impl Mirror {
             return vec![error.to_string()];
         }
         if self.keyspace.mirror().stage() != Some(Stage::Mirroring) {
-            return vec![self.authoritative_cluster()];
+            return vec![self.describe_authority()];
         }
         let mut blockers = Vec::new();
         let space = self.keyspace.space();
@@ -113,11 +121,11 @@ impl Mirror {
             blockers.push("this cluster has an alarm".to_owned());
         }
         match self.source_voter_count().await {
-            Ok(theirs) => {
-                let ours = self.keyspace.replication().status().voters.len();
-                if ours < SAFE_VOTERS && theirs >= SAFE_VOTERS {
+            Ok(remote) => {
+                let local = self.keyspace.replication().status().voters.len();
+                if local < FAULT_TOLERANT_VOTERS_MIN && remote >= FAULT_TOLERANT_VOTERS_MIN {
                     blockers.push(format!(
-                        "this cluster has fewer voting members ({ours}) than the source ({theirs}): add members \
+                        "this cluster has fewer voting members ({local}) than the source ({remote}): add members \
                          first"
                     ));
                 }
@@ -137,7 +145,7 @@ impl Mirror {
                 direct_write.key
             ));
         }
-        match self.resync_users().await {
+        match self.resync_auth().await {
             Ok(true) => {}
             Ok(false) => blockers.push("users and roles have just changed".to_owned()),
             Err(error) => blockers.push(format!("cannot read users and roles: {error}")),
@@ -146,15 +154,15 @@ impl Mirror {
             blockers.push(format!("this cluster is not catching up: {error}"));
         }
         if blockers.is_empty()
-            && let Err(error) = self.compare().await
+            && let Err(error) = self.compare_hashes().await
         {
-            blockers.push(error);
+            blockers.push(error.to_string());
         }
         blockers
     }
 
     /// Describes which cluster is currently authoritative.
-    pub(crate) fn authoritative_cluster(&self) -> String {
+    pub(crate) fn describe_authority(&self) -> String {
         let record = self.keyspace.mirror().record().unwrap_or_default();
         let is_authoritative = self.keyspace.mirror().is_authoritative();
         match (record.stage(), record.last_revision) {
@@ -188,12 +196,12 @@ impl Mirror {
         Ok(voters.count())
     }
 
-    /// Resyncs users and roles if they may have diverged. Returns whether both clusters have the same.
-    async fn resync_users(&self) -> Result<bool, IngestError> {
+    /// Resyncs users and roles if they may have diverged. Returns whether they match on both clusters.
+    async fn resync_auth(&self) -> Result<bool, IngestError> {
         if self.has_replayed_auth_changes() {
-            self.copy_users().await?;
+            self.copy_auth().await?;
         }
-        self.has_same_users().await
+        self.is_auth_in_sync().await
     }
 
     fn has_replayed_auth_changes(&self) -> bool {
@@ -202,17 +210,17 @@ impl Mirror {
     }
 
     /// Compares the full history of both clusters, up to the latest local revision.
-    async fn compare(&self) -> Result<(), String> {
+    async fn compare_hashes(&self) -> Result<(), ComparisonError> {
         let endpoint = self.source.spare_endpoint().await;
         if self.source.endpoint_count() > 1 {
             let announced = self.announce_busy(&endpoint).await;
             announced.map_err(|error| comparison_error(&error))?;
-            // Give all members time to notice.
+            // Give all members time to start avoiding the busy endpoint.
             tokio::time::sleep(2 * HEALTH_CHECK_INTERVAL).await;
         }
         // Hashes only match if both histories start at the same revision.
         let compared = match self.sync_compactions().await {
-            Ok(()) => self.compare_at(0, &endpoint).await,
+            Ok(()) => self.compare_hashes_at(0, &endpoint).await,
             Err(error) => Err(comparison_error(&error)),
         };
         // If this fails or the future is dropped, members merely keep trying that endpoint last.
@@ -230,30 +238,31 @@ impl Mirror {
 
     /// Compares the history up to a revision that both clusters have (0: the latest local one). This keeps `endpoint`
     /// busy for a long time.
-    pub(crate) async fn compare_at(&self, revision: i64, endpoint: &str) -> Result<(), String> {
+    pub(crate) async fn compare_hashes_at(
+        &self,
+        revision: i64,
+        endpoint: &str,
+    ) -> Result<(), ComparisonError> {
         let endpoint = Some(endpoint);
-        let ours = self.keyspace.hash_kv(revision).await;
-        let ours = ours.map_err(|error| comparison_error(&error))?;
-        let request = HashKvRequest { revision: ours.hash_revision };
+        let local = self.keyspace.hash_kv(revision).await;
+        let local = local.map_err(|error| comparison_error(&error))?;
+        let request = HashKvRequest { revision: local.hash_revision };
         // A lagging member rejects a hash request for a revision it has not applied.
         let caught_up = self.source.header_at(endpoint).await;
         caught_up.map_err(|error| comparison_error(&error))?;
-        let theirs: HashKvResponse = self
+        let remote: HashKvResponse = self
             .source
             .invoke_at(endpoint, NO_TIMEOUT, &rpc::HASH_KV, &request)
             .await
             .map_err(|error| comparison_error(&error))?;
-        if theirs.compact_revision != ours.compact_revision {
+        if remote.compact_revision != local.compact_revision {
             return Err(comparison_error(&"one of them was just compacted, try again"));
         }
-        if theirs.hash == ours.hash {
-            *self.compared.lock() = Some((ours.hash_revision, Instant::now()));
+        if remote.hash == local.hash {
+            *self.last_comparison.lock() = Some((local.hash_revision, Instant::now()));
             Ok(())
         } else {
-            Err(format!(
-                "the histories of both clusters differ at revision {}: the mirror must be recreated",
-                ours.hash_revision
-            ))
+            Err(ComparisonError::Diverged(local.hash_revision))
         }
     }
 
@@ -267,14 +276,14 @@ impl Mirror {
             return Err(CutoverError::NotLeader);
         }
         if self.keyspace.mirror().is_authoritative() {
-            return Err(CutoverError::Rejected(self.authoritative_cluster()));
+            return Err(CutoverError::Rejected(self.describe_authority()));
         }
         // A cutover keeps running after its client disconnects.
         let _guard = self.cutover_lock.try_lock().map_err(|_| CutoverError::Running)?;
         if options.accepts_data_loss {
             if self.source_revision().await > 0 {
-                let why = "the source cluster is reachable and would still accept writes: cut over without --accept-data-loss, or stop it first";
-                return Err(CutoverError::Rejected(why.to_owned()));
+                let reason = "the source cluster is reachable and would still accept writes: cut over without --accept-data-loss, or stop it first";
+                return Err(CutoverError::Rejected(reason.to_owned()));
             }
         } else {
             let blockers = self.blockers(options.accepts_direct_writers).await;
@@ -308,23 +317,27 @@ impl Mirror {
             if self.propose_step(begin).await? {
                 steps.await
             } else {
-                Err(IngestError::Rejected(self.authoritative_cluster()))
+                Err(IngestError::Rejected(self.describe_authority()))
             }
         };
-        let reason = match tokio::time::timeout(pause_max, steps).await {
+        let result = match tokio::time::timeout(pause_max, steps).await {
             Ok(Ok(last_revision)) => Ok(last_revision),
             Ok(Err(error)) => Err(error.to_string()),
             Err(_) => Err(format!("it took longer than {pause_max:?}")),
         };
-        let outcome = match reason {
+        let outcome = match result {
             Ok(last_revision) => Ok(last_revision),
             // The last step may have been committed although its response was lost.
             Err(reason) => match self.abort(cutover_id).await {
                 Ok(true) if self.is_latest_cutover(cutover_id) => {
                     Err(CutoverError::Aborted(reason))
                 }
-                Ok(true) => Err(CutoverError::Rejected(self.authoritative_cluster())),
-                Ok(false) => Ok(self.keyspace.reader().revision()),
+                Ok(true) => Err(CutoverError::Rejected(self.describe_authority())),
+                // Writes have resumed. Only a cutover records its revision; a rollback reports an upper bound.
+                Ok(false) => match self.keyspace.mirror().record() {
+                    Some(record) if record.last_revision > 0 => Ok(record.last_revision),
+                    _ => Ok(self.keyspace.reader().revision()),
+                },
                 Err(error) => Err(CutoverError::Unknown(format!("{reason}; {error}"))),
             },
         };
@@ -332,7 +345,6 @@ impl Mirror {
         outcome.map(|last_revision| CutoverResult { last_revision, pause: started.elapsed() })
     }
 
-    /// Whether this is still the most recent cutover.
     fn is_latest_cutover(&self, cutover_id: u64) -> bool {
         let record = self.keyspace.mirror().record();
         record.is_some_and(|record| record.cutover_id == cutover_id)
@@ -351,13 +363,13 @@ impl Mirror {
         // alarm.
         let raised = self.alarms(AlarmAction::Get, 0, AlarmType::None).await?;
         if !matches!(raised.alarms.as_slice(), [alarm] if alarm.member_id == cutover_id) {
-            let why = "another client has raised or disarmed an alarm".to_owned();
-            return Err(IngestError::Rejected(why));
+            let reason = "another client has raised or disarmed an alarm".to_owned();
+            return Err(IngestError::Rejected(reason));
         }
         // Checked last, because the alarm does not block auth changes.
-        if self.has_replayed_auth_changes() || !self.has_same_users().await? {
-            let why = "users and roles have just changed".to_owned();
-            return Err(IngestError::Rejected(why));
+        if self.has_replayed_auth_changes() || !self.is_auth_in_sync().await? {
+            let reason = "users and roles have just changed".to_owned();
+            return Err(IngestError::Rejected(reason));
         }
         if !self.step(Step::End, cutover_id, last_revision).await? {
             return Err(IngestError::Rejected("the last revision did not arrive".to_owned()));
@@ -392,8 +404,8 @@ impl Mirror {
         Ok(true)
     }
 
-    /// Aborts a cutover whose leader is gone. Also disarms its alarm again, since a suspended leader may have raised
-    /// it long after the abort.
+    /// Aborts a cutover whose leader is gone. Also disarms the CORRUPT alarm again, since a paused former leader may
+    /// raise it long after the abort.
     pub(crate) async fn abort_orphaned_cutover(&self) -> Result<(), RequestError> {
         let record = self.keyspace.mirror().record().unwrap_or_default();
         let is_active = *self.active_cutover.lock() == Some(record.cutover_id);

@@ -42,17 +42,17 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Watch responses that may be queued for proposal. Each is up to about 2 MiB.
 const QUEUED_RESPONSES_MAX: usize = 64;
 /// A batch is proposed once it reaches this size.
-const COMMAND_BYTES: usize = 1 << 20;
+const BATCH_BYTES: usize = 1 << 20;
 /// How often the source's identity, compact revision and auth revision are polled.
 const TICK: Duration = Duration::from_secs(1);
-/// Leases are synced every this many ticks.
+/// The lease sync interval, in ticks.
 const LEASE_SYNC_TICKS: u32 = 10;
 /// The replication lag above which the mirror counts as behind.
 const LAG_MAX: Duration = Duration::from_secs(2);
 /// How long a watch may stay silent although the source has changes. etcd takes seconds to fragment a revision of many
 /// megabytes, and longer under load, so the timeout doubles with each retry.
 const WATCH_IDLE_TIMEOUT: Duration = Duration::from_secs(15);
-/// Caps that exponential backoff.
+/// How many times [`WATCH_IDLE_TIMEOUT`] may double.
 const IDLE_TIMEOUT_DOUBLINGS_MAX: u32 = 5;
 /// How many recent revisions are searched for a put to compare with the source.
 const COMPARED_REVISIONS: i64 = 100;
@@ -73,7 +73,7 @@ pub(crate) enum IngestError {
     #[error("{0}")]
     Rejected(String),
     /// The watch failed.
-    #[error("the watch of the source cluster: {0}")]
+    #[error("the watch on the source cluster failed: {0}")]
     Watch(Status),
     /// The configured endpoints belong to a different cluster.
     #[error("--mirror-endpoints point to a different cluster than the source: {0}")]
@@ -116,7 +116,7 @@ impl Mirror {
             let before = role(&status.borrow_and_update());
             let (is_leader, _) = before;
             tokio::select! {
-                () = self.lead(), if is_leader => {}
+                () = self.run_as_leader(), if is_leader => {}
                 () = self.volunteer_as_leader(), if !is_leader => {}
                 () = self.keyspace.mirror().until_authoritative() => {}
                 () = replication.stopped() => return,
@@ -127,12 +127,12 @@ impl Mirror {
     }
 
     /// Mirrors the source and reports the mirror's health until leadership changes.
-    async fn lead(&self) {
+    async fn run_as_leader(&self) {
         let mirror_source = async {
             loop {
                 let next = Instant::now() + RETRY_INTERVAL;
                 if let Err(error) = self.mirror_source().await {
-                    self.report(&error).await;
+                    self.report_stall(&error).await;
                 }
                 tokio::time::sleep_until(next).await;
             }
@@ -143,7 +143,7 @@ impl Mirror {
         }
     }
 
-    async fn report(&self, error: &IngestError) {
+    async fn report_stall(&self, error: &IngestError) {
         let problem = error.to_string();
         let known = self.keyspace.mirror().stall();
         if known.is_some_and(|known| known.reason == problem) {
@@ -175,7 +175,7 @@ impl Mirror {
                 && self.check_source().await.is_ok()
             {
                 let offer =
-                    MirrorBatch { candidate: replication.member_id, ..MirrorBatch::default() };
+                    MirrorBatch { candidate: replication.member_id.0, ..MirrorBatch::default() };
                 // Without a quorum, there is no leader to replace.
                 let _ = self.propose(offer).await;
             }
@@ -226,7 +226,7 @@ impl Mirror {
         let revision = self.keyspace.reader().revision();
         let (sender, responses) = mpsc::channel(QUEUED_RESPONSES_MAX);
         let watch = self.source.watch(revision + 1).await?;
-        let _reader = AbortOnDropHandle::new(tokio::spawn(read(watch, sender)));
+        let _reader = AbortOnDropHandle::new(tokio::spawn(read_watch(watch, sender)));
         tracing::info!(revision, "mirroring the source cluster");
         // Syncing users may require a full snapshot, which must not delay key changes.
         tokio::select! {
@@ -247,11 +247,11 @@ impl Mirror {
 
     /// Reports the mirror's health every second until an error occurs.
     async fn report_health_periodically(&self) -> Result<(), IngestError> {
-        // Until then, revoked permissions would still be honored.
-        while !self.has_same_users().await? {
+        // Do not report healthy before auth is in sync: revoked permissions would still be honored.
+        while !self.is_auth_in_sync().await? {
             tokio::time::sleep(TICK).await;
         }
-        let doublings = self.silent_watches.load(Ordering::Relaxed);
+        let doublings = self.idle_watch_timeouts.load(Ordering::Relaxed);
         let idle_timeout =
             WATCH_IDLE_TIMEOUT * 2_u32.pow(doublings.min(IDLE_TIMEOUT_DOUBLINGS_MAX));
         let mut last_progress = Instant::now();
@@ -266,7 +266,7 @@ impl Mirror {
             if is_caught_up || has_progress || self.is_applying.load(Ordering::Relaxed) {
                 last_progress = Instant::now();
             } else if last_progress.elapsed() > idle_timeout {
-                self.silent_watches.fetch_add(1, Ordering::Relaxed);
+                self.idle_watch_timeouts.fetch_add(1, Ordering::Relaxed);
                 let status =
                     Status::unavailable("no events received although the source has changes");
                 return Err(IngestError::Watch(status));
@@ -285,7 +285,7 @@ impl Mirror {
         loop {
             ticks.tick().await;
             self.sync_compactions().await?;
-            self.sync_users().await?;
+            self.sync_auth().await?;
             if self.keyspace.mirror().stage() == Some(Stage::CuttingOver) {
                 self.abort_orphaned_cutover().await?;
             }
@@ -299,7 +299,7 @@ impl Mirror {
 
     /// Verifies that the source is still the cluster this one was seeded from. Returns its latest revision.
     async fn check_source(&self) -> Result<i64, IngestError> {
-        let present = self.keyspace.reader().revision();
+        let local_revision = self.keyspace.reader().revision();
         let header = self.source.header().await?;
         let record = self.keyspace.mirror().record();
         let expected = match record.map_or(0, |record| record.source_cluster_id) {
@@ -312,12 +312,12 @@ impl Mirror {
                 header.cluster_id
             )));
         }
-        if header.member_id == self.keyspace.replication().member_id {
-            return Err(IngestError::WrongCluster("it is this one".to_owned()));
+        if header.member_id == self.keyspace.replication().member_id.0 {
+            return Err(IngestError::WrongCluster("they point to this cluster".to_owned()));
         }
-        if header.revision < present {
-            return Err(restored(&format!(
-                "its revision is {}, and was {present}",
+        if header.revision < local_revision {
+            return Err(restored_error(&format!(
+                "its revision went back from {local_revision} to {}",
                 header.revision
             )));
         }
@@ -337,14 +337,14 @@ impl Mirror {
             match response {
                 Ok(response) if response.kvs.first() == expected => {}
                 Ok(_) => {
-                    return Err(restored(&format!(
+                    return Err(restored_error(&format!(
                         "it has a different change at revision {revision}"
                     )));
                 }
                 Err(RequestError::Etcd(EtcdError::Compacted)) if revision < newest => {}
                 Err(RequestError::Etcd(EtcdError::Compacted)) => {
                     let compact_revision = self.source.compacted_after(newest).await?;
-                    return Err(compacted(compact_revision.unwrap_or(newest + 1), newest));
+                    return Err(compacted_error(compact_revision.unwrap_or(newest + 1), newest));
                 }
                 Err(error) => return Err(error.into()),
             }
@@ -352,8 +352,8 @@ impl Mirror {
         Ok(())
     }
 
-    /// Returns the latest change. If it is a tombstone, also returns the latest put, because a missing key is weak
-    /// evidence.
+    /// Returns the latest change. If it is a tombstone, also returns the latest put, because the deleted key
+    /// could be absent from a diverged source too.
     fn last_changes(&self, newest: i64) -> Result<Vec<StoredEvent>, ReadError> {
         let reader = self.keyspace.reader();
         let oldest = reader.compact_revision().max(newest - COMPARED_REVISIONS);
@@ -390,7 +390,7 @@ impl Mirror {
             let response = response.map_err(IngestError::Watch)?;
             self.responses_received.fetch_add(1, Ordering::Relaxed);
             if response.compact_revision > 0 {
-                return Err(compacted(
+                return Err(compacted_error(
                     response.compact_revision,
                     self.keyspace.reader().revision(),
                 ));
@@ -404,9 +404,9 @@ impl Mirror {
             bytes += response.events.iter().map(event_bytes).sum::<usize>();
             events.extend(response.events);
             next = match response.fragment {
-                // Its last revision may continue in the next response. All earlier ones are complete.
+                // A fragment's last revision may continue in the next response. Earlier revisions are complete.
                 true => {
-                    if bytes >= COMMAND_BYTES {
+                    if bytes >= BATCH_BYTES {
                         let last = events.split_off(start_of_last_revision(&events));
                         bytes = last.iter().map(event_bytes).sum();
                         self.propose_changes(std::mem::replace(&mut events, last), term).await?;
@@ -414,7 +414,7 @@ impl Mirror {
                     let next = queue.recv().await;
                     Some(next.unwrap_or_else(|| Err(Status::unavailable("the watch ended"))))
                 }
-                false if bytes < COMMAND_BYTES => queue.try_recv().ok(),
+                false if bytes < BATCH_BYTES => queue.try_recv().ok(),
                 false => None,
             };
         }
@@ -425,7 +425,7 @@ impl Mirror {
         if events.is_empty() {
             return Ok(());
         }
-        self.silent_watches.store(0, Ordering::Relaxed);
+        self.idle_watch_timeouts.store(0, Ordering::Relaxed);
         let granted_leases = self.unknown_leases(&events).await?;
         self.is_applying.store(true, Ordering::Relaxed);
         let applied =
@@ -458,14 +458,14 @@ impl Mirror {
         let mut granted = Vec::new();
         for id in leases {
             if reader.lease(id).map_err(RequestError::from)?.is_none() {
-                granted.extend(self.lease(id).await?);
+                granted.extend(self.fetch_lease(id).await?);
             }
         }
         Ok(granted)
     }
 
-    /// Fetches a lease from the source. `None`: it has expired or been revoked.
-    async fn lease(&self, id: i64) -> Result<Option<LeaseGrantRequest>, IngestError> {
+    /// Fetches a lease from the source. Returns `None` if it has expired or been revoked.
+    async fn fetch_lease(&self, id: i64) -> Result<Option<LeaseGrantRequest>, IngestError> {
         let request = LeaseTimeToLiveRequest { id, keys: false };
         let lease: LeaseTimeToLiveResponse =
             self.source.invoke(&rpc::LEASE_TIME_TO_LIVE, &request).await?;
@@ -488,13 +488,13 @@ impl Mirror {
         let remote: HashSet<i64> = response.leases.iter().map(|lease| lease.id).collect();
         let mut granted_leases = Vec::new();
         for id in remote.difference(&local) {
-            granted_leases.extend(self.lease(*id).await?);
+            granted_leases.extend(self.fetch_lease(*id).await?);
         }
         // A lagging source member may lack the newest leases, so confirm with its leader.
         let missing: Vec<i64> = local.difference(&remote).copied().collect();
         let mut revoked_leases = Vec::new();
         for ids in missing.chunks(LEASE_CONCURRENCY) {
-            let leases = try_join_all(ids.iter().map(|id| self.lease(*id))).await?;
+            let leases = try_join_all(ids.iter().map(|id| self.fetch_lease(*id))).await?;
             let lookups = ids.iter().zip(leases);
             revoked_leases.extend(lookups.filter_map(|(id, lease)| lease.is_none().then_some(*id)));
         }
@@ -505,39 +505,39 @@ impl Mirror {
     }
 
     /// Copies users and roles if they have changed.
-    pub(crate) async fn sync_users(&self) -> Result<(), IngestError> {
-        if self.has_same_users().await? {
+    pub(crate) async fn sync_auth(&self) -> Result<(), IngestError> {
+        if self.is_auth_in_sync().await? {
             return Ok(());
         }
         // A forwarded auth change is replayed here shortly after the source has applied it.
         tokio::time::sleep(TICK).await;
-        if self.has_same_users().await? {
+        if self.is_auth_in_sync().await? {
             return Ok(());
         }
-        self.copy_users().await
+        self.copy_auth().await
     }
 
     /// Copies all users and roles from a snapshot, which is the only way to get the password hashes.
-    pub(crate) async fn copy_users(&self) -> Result<(), IngestError> {
-        let unreadable = |error: &dyn std::fmt::Display| {
-            RequestError::Unknown(format!("users and roles of the source cluster: {error}"))
+    pub(crate) async fn copy_auth(&self) -> Result<(), IngestError> {
+        let copy_error = |error: &dyn std::fmt::Display| {
+            RequestError::Unknown(format!("cannot copy the source's users and roles: {error}"))
         };
         let _guard = self.auth_copy_lock.lock().await;
-        let disk = rustix::fs::statvfs(&self.directory).map_err(|error| unreadable(&error))?;
+        let disk = rustix::fs::statvfs(&self.directory).map_err(|error| copy_error(&error))?;
         // Leave room for the log and the store to grow: a member exits when its disk is full.
         let bytes_max = disk.f_bavail * disk.f_frsize / 2;
         let snapshot = self.source.save_snapshot(&self.directory, bytes_max);
         let snapshot = snapshot.await?;
         let rows = tokio::task::spawn_blocking(move || {
             let path = snapshot.path();
-            let digest = digest::check(path).map_err(|error| unreadable(&error))?;
+            let digest = digest::check(path).map_err(|error| copy_error(&error))?;
             if matches!(digest, DigestCheck::Mismatch { .. }) {
-                return Err(unreadable(&"the snapshot arrived corrupt"));
+                return Err(copy_error(&"snapshot checksum mismatch"));
             }
-            let database = BoltFile::open(path).map_err(|error| unreadable(&error))?;
-            auth_rows(&database, &RestoredAuth::Kept).map_err(|error| unreadable(&error))
+            let database = BoltFile::open(path).map_err(|error| copy_error(&error))?;
+            auth_rows(&database, &RestoredAuth::Kept).map_err(|error| copy_error(&error))
         });
-        let rows = rows.await.map_err(|error| unreadable(&error))??;
+        let rows = rows.await.map_err(|error| copy_error(&error))??;
         let rows = rows.into_iter().map(|(key, value): (Bytes, Bytes)| Row { key, value });
         self.propose(MirrorBatch {
             users: Some(UserTable { rows: rows.collect() }),
@@ -546,7 +546,7 @@ impl Mirror {
         .await
     }
 
-    pub(crate) async fn has_same_users(&self) -> Result<bool, IngestError> {
+    pub(crate) async fn is_auth_in_sync(&self) -> Result<bool, IngestError> {
         let remote: AuthStatusResponse =
             self.source.invoke(&rpc::AUTH_STATUS, &AuthStatusRequest {}).await?;
         let local = self.keyspace.auth().state();
@@ -554,13 +554,13 @@ impl Mirror {
     }
 }
 
-fn compacted(compact_revision: i64, revision: i64) -> IngestError {
+fn compacted_error(compact_revision: i64, revision: i64) -> IngestError {
     IngestError::Permanent(format!(
         "the source cluster has compacted the revisions up to {compact_revision}, and the mirror is at {revision}"
     ))
 }
 
-fn restored(detail: &str) -> IngestError {
+fn restored_error(detail: &str) -> IngestError {
     IngestError::Permanent(format!("the source cluster was restored from a backup: {detail}"))
 }
 
@@ -591,7 +591,10 @@ fn start_of_last_revision(events: &[Event]) -> usize {
     others.map_or(0, |position| position + 1)
 }
 
-async fn read(mut watch: ClusterWatch, responses: mpsc::Sender<Result<WatchResponse, Status>>) {
+async fn read_watch(
+    mut watch: ClusterWatch,
+    responses: mpsc::Sender<Result<WatchResponse, Status>>,
+) {
     loop {
         let response = watch.next().await;
         let is_last = response.is_err();

@@ -54,14 +54,14 @@ pub struct Mirror {
     source: Arc<SourceCluster>,
     /// The cutover that this member started, while it is in progress.
     active_cutover: Mutex<Option<u64>>,
-    /// The number of watch responses received.
+    /// The number of watch responses received from the source.
     responses_received: AtomicU64,
     /// How many consecutive watches delivered nothing although the source had changes.
-    silent_watches: AtomicU32,
+    idle_watch_timeouts: AtomicU32,
     /// Whether changes are being applied.
     is_applying: AtomicBool,
-    /// The revision up to which both histories matched at the last comparison, and its time.
-    compared: Mutex<Option<(i64, Instant)>>,
+    /// The revision up to which both histories matched at the last comparison, and when that comparison ran.
+    last_comparison: Mutex<Option<(i64, Instant)>>,
     /// Held during a cutover or rollback.
     cutover_lock: tokio::sync::Mutex<()>,
     /// Where snapshots of the source are stored temporarily.
@@ -71,13 +71,13 @@ pub struct Mirror {
 }
 
 impl Mirror {
-    /// Starts mirroring `source` for as long as the keyspace's state requires it. `directory` is the member directory.
+    /// Starts mirroring `source` whenever this cluster is not authoritative. `directory` is `<data-dir>/member`.
     pub fn start(
         keyspace: Arc<Keyspace>,
         source: Arc<SourceCluster>,
         directory: PathBuf,
     ) -> Arc<Self> {
-        // Cannot fail: it is only set here, at startup.
+        // Cannot fail: the source is only set here, at startup.
         keyspace.set_source(Arc::clone(&source) as _);
         // Remove a snapshot file left behind by a killed process.
         drop(SnapshotFile::of(&directory));
@@ -86,9 +86,9 @@ impl Mirror {
             source,
             active_cutover: Mutex::default(),
             responses_received: AtomicU64::default(),
-            silent_watches: AtomicU32::default(),
+            idle_watch_timeouts: AtomicU32::default(),
             is_applying: AtomicBool::default(),
-            compared: Mutex::default(),
+            last_comparison: Mutex::default(),
             cutover_lock: tokio::sync::Mutex::default(),
             directory,
             auth_copy_lock: tokio::sync::Mutex::default(),
@@ -96,13 +96,12 @@ impl Mirror {
         tokio::spawn(Arc::clone(&mirror).run());
         tokio::spawn(Arc::clone(&mirror).report_forwarded());
         tokio::spawn(Arc::clone(&mirror).check_for_stall());
-        tokio::spawn(Arc::clone(&mirror).stay_connected());
+        tokio::spawn(Arc::clone(&mirror).maintain_connections());
         mirror
     }
 
-    /// Keeps a connection to every source endpoint, since opening one may be impossible by the time this member
-    /// becomes leader or another endpoint fails.
-    async fn stay_connected(self: Arc<Self>) {
+    /// Keeps a connection to every source endpoint, so that a leader change or a failover needs no new connection.
+    async fn maintain_connections(self: Arc<Self>) {
         loop {
             self.keyspace.mirror().until_mirroring().await;
             self.source.connect_all().await;
@@ -147,6 +146,6 @@ impl Mirror {
 
     /// The revision up to which this member last verified that both histories match, and when.
     pub fn last_comparison(&self) -> Option<(i64, Instant)> {
-        *self.compared.lock()
+        *self.last_comparison.lock()
     }
 }

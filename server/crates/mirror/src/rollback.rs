@@ -4,8 +4,8 @@
 //! revision, so that both have the same history. Then writes are paused, the last revisions are replayed, and this
 //! cluster starts mirroring the target.
 //!
-//! Each transaction is guarded by the previous mod revisions of its keys, so one that is delayed until the target is
-//! already authoritative overwrites nothing.
+//! Each transaction is guarded by the previous mod revisions of its keys, so a delayed transaction cannot overwrite
+//! writes that the target accepts after the rollback.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -52,9 +52,9 @@ const REVOKED_LEASE_TTL: i64 = 600;
 struct Replay<'a> {
     mirror: &'a Mirror,
     cluster_id: u64,
-    /// Its last revision.
+    /// The target's latest revision.
     revision: i64,
-    /// Its leases, which are kept alive until it is authoritative.
+    /// The target's leases, which are kept alive until the rollback ends.
     leases: Arc<Mutex<HashSet<i64>>>,
 }
 
@@ -69,14 +69,14 @@ impl Mirror {
             return Err(CutoverError::NotLeader);
         }
         if !self.keyspace.mirror().is_authoritative() {
-            return Err(CutoverError::Rejected(self.authoritative_cluster()));
+            return Err(CutoverError::Rejected(self.describe_authority()));
         }
         // A rollback keeps running after its client disconnects.
         let _guard = self.cutover_lock.try_lock().map_err(|_| CutoverError::Running)?;
         let not_started = |error: IngestError| CutoverError::Rejected(error.to_string());
         let mut replay = Replay::begin(self).await.map_err(not_started)?;
         let leases = Arc::clone(&replay.leases);
-        let all = async {
+        let rollback = async {
             replay.catch_up().await.map_err(not_started)?;
             if !self.keyspace.replication().is_leader() {
                 return Err(CutoverError::NotLeader);
@@ -92,7 +92,7 @@ impl Mirror {
             let steps = replay.finish(cutover_id);
             let outcome = self.switch_authority(begin, pause_max, steps).await;
             if matches!(outcome, Err(CutoverError::Unknown(_))) {
-                // Writes are paused, and otherwise only a new leader would resume them, at the start of its term.
+                // Retry the abort, or writes would stay paused until the next leader election.
                 let replication = self.keyspace.replication();
                 while !replication.is_stopping()
                     && self.step(Step::Abort, cutover_id, 0).await.is_err()
@@ -103,7 +103,7 @@ impl Mirror {
             outcome
         };
         tokio::select! {
-            outcome = all => outcome,
+            outcome = rollback => outcome,
             never = self.keep_alive(&leases) => match never {},
         }
     }
@@ -130,7 +130,7 @@ impl<'a> Replay<'a> {
         let source = &mirror.source;
         let status: StatusResponse = source.invoke(&rpc::STATUS, &StatusRequest::default()).await?;
         let header = source.header().await?;
-        if status.is_mirroring || header.member_id == mirror.keyspace.replication().member_id {
+        if status.is_mirroring || header.member_id == mirror.keyspace.replication().member_id.0 {
             return Err(rejected("--mirror-endpoints point to this cluster itself".to_owned()));
         }
         let alarms = mirror.alarms(AlarmAction::Get, 0, AlarmType::None).await?;
@@ -147,12 +147,12 @@ impl<'a> Replay<'a> {
             revision: header.revision,
             leases: Arc::new(Mutex::new(leases.leases.iter().map(|lease| lease.id).collect())),
         };
-        replay.check_users().await?;
+        replay.check_auth().await?;
         Ok(replay)
     }
 
-    async fn check_users(&self) -> Result<(), IngestError> {
-        if self.mirror.has_same_users().await? {
+    async fn check_auth(&self) -> Result<(), IngestError> {
+        if self.mirror.is_auth_in_sync().await? {
             Ok(())
         } else {
             Err(rejected(
@@ -164,28 +164,28 @@ impl<'a> Replay<'a> {
 
     /// Replays until the target has nearly caught up, and compares both histories.
     async fn catch_up(&mut self) -> Result<(), IngestError> {
-        self.replay_until_close().await?;
+        self.replay_until_nearly_caught_up().await?;
         self.copy_compaction(true).await?;
         let endpoint = self.mirror.source.spare_endpoint().await;
-        let compared = self.mirror.compare_at(self.revision, &endpoint).await;
-        compared.map_err(rejected)?;
-        self.replay_until_close().await
+        let compared = self.mirror.compare_hashes_at(self.revision, &endpoint).await;
+        compared.map_err(|error| rejected(error.to_string()))?;
+        self.replay_until_nearly_caught_up().await
     }
 
     /// Replays until the lag stops shrinking.
-    async fn replay_until_close(&mut self) -> Result<(), IngestError> {
+    async fn replay_until_nearly_caught_up(&mut self) -> Result<(), IngestError> {
         let mut min_lag = i64::MAX;
         let mut stalled_rounds = 0;
         while stalled_rounds < STALLED_ROUNDS_MAX {
-            let missing = self.replay_batch().await?;
-            if missing == 0 || (missing >= min_lag && missing <= LAG_REVISIONS_MAX) {
+            let lag = self.replay_batch().await?;
+            if lag == 0 || (lag >= min_lag && lag <= LAG_REVISIONS_MAX) {
                 return Ok(());
             }
-            stalled_rounds = if missing < min_lag { 0 } else { stalled_rounds + 1 };
-            min_lag = min_lag.min(missing);
+            stalled_rounds = if lag < min_lag { 0 } else { stalled_rounds + 1 };
+            min_lag = min_lag.min(lag);
         }
         Err(rejected(format!(
-            "this cluster changes faster than the other one can catch up: at least {min_lag} revisions were missing there"
+            "this cluster changes faster than the other one can catch up: the lag never fell below {min_lag} revisions"
         )))
     }
 
@@ -309,7 +309,7 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
-    /// Grants and revokes leases until both clusters have the same. All revisions have been replayed, so revoking
+    /// Grants and revokes leases until they match on both clusters. All revisions have been replayed, so revoking
     /// deletes no keys.
     async fn copy_leases(&self) -> Result<(), IngestError> {
         let local = self.mirror.keyspace.leases().by_expiry();
@@ -357,7 +357,7 @@ impl<'a> Replay<'a> {
         while self.replay_batch().await? > 0 {}
         self.copy_leases().await?;
         self.copy_compaction(false).await?;
-        self.check_users().await?;
+        self.check_auth().await?;
         let target_revision = self.mirror.source.header().await?.revision;
         let is_complete = target_revision == self.revision
             && self.mirror.step(Step::End, cutover_id, target_revision).await?;

@@ -6,7 +6,7 @@ use std::time::Instant;
 use metastore_consensus::state_machine::LogPosition;
 use metastore_data_directory::engines::EngineKind;
 use metastore_data_directory::identity::{Identity, SeedMember};
-use metastore_data_directory::members::Directory;
+use metastore_data_directory::members::MemberList;
 use metastore_etcd_files::ImportError;
 use metastore_etcd_files::etcd_members::read_members;
 use metastore_etcd_files::format::digest::{self, DigestCheck};
@@ -28,7 +28,7 @@ pub enum SeedError {
     #[error("cannot copy the source cluster: {0}")]
     Source(RequestError),
     /// The source requires authentication, but no credentials are configured.
-    #[error("the source cluster has users: pass --mirror-user and --mirror-password-file")]
+    #[error("the source requires authentication: pass --mirror-user and --mirror-password-file")]
     UserMissing,
     /// The source has the CORRUPT alarm, which stays raised forever after a cutover.
     #[error(
@@ -37,7 +37,7 @@ pub enum SeedError {
     )]
     Corrupt,
     /// The snapshot's checksum does not match.
-    #[error("the snapshot of the source cluster arrived corrupt: restart to retry")]
+    #[error("checksum mismatch in the snapshot of the source cluster: restart to retry")]
     ChecksumMismatch,
     /// The snapshot could not be imported.
     #[error(transparent)]
@@ -65,7 +65,7 @@ pub struct Seed<'a> {
     pub member_directory: &'a Path,
     /// `--wal-dir`.
     pub wal_directory: Option<&'a Path>,
-    /// The engine.
+    /// The storage engine.
     pub engine: EngineKind,
 }
 
@@ -101,12 +101,12 @@ fn import_file(path: &Path, seed: &Seed<'_>, header: &ResponseHeader) -> Result<
     let database = BoltFile::open(path)?;
     let id = seed.member.id;
     let member = MemberRecord {
-        id,
+        id: id.0,
         name: seed.member.name.clone(),
         peer_urls: seed.member.peer_urls.clone(),
         ..MemberRecord::default()
     };
-    // As if the first entry had added the member.
+    // Start as if the first Raft log entry had added the member.
     let position = LogPosition { term: 1, index: 0 };
     let member = NewMember {
         identity: Identity {
@@ -116,13 +116,13 @@ fn import_file(path: &Path, seed: &Seed<'_>, header: &ResponseHeader) -> Result<
             log_exists: true,
             seeds: vec![seed.member.clone()],
         },
-        directory: Directory {
+        member_list: MemberList {
             members: [(id, member)].into(),
             cluster_version: read_members(&database)?.cluster_version,
-            ..Directory::default()
+            ..MemberList::default()
         },
         position,
-        vote: (position.term, id),
+        vote: (position.term, id.0),
         entries: Vec::new(),
         committed: position,
         revision_bump: 0,
@@ -135,5 +135,5 @@ fn import_file(path: &Path, seed: &Seed<'_>, header: &ResponseHeader) -> Result<
         engine: seed.engine,
     };
     let imported = import(&database, &member, &target, &mut |_| {})?;
-    Ok(imported.numbers.revision)
+    Ok(imported.revisions.revision)
 }

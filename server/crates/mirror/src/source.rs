@@ -51,9 +51,9 @@ const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The cluster being mirrored.
 pub struct SourceCluster {
     cluster: Cluster,
-    next_round: Mutex<Option<Round>>,
-    /// Held by the round in flight.
-    round_lock: tokio::sync::Mutex<()>,
+    next_request: Mutex<Option<RevisionRequest>>,
+    /// Allows only one [`RevisionRequest`] in flight.
+    request_lock: tokio::sync::Mutex<()>,
     weak_self: std::sync::Weak<Self>,
 }
 
@@ -80,7 +80,7 @@ impl Drop for SnapshotFile {
 }
 
 /// One request for the latest revision, shared by concurrent reads.
-type Round = Shared<BoxFuture<'static, Result<i64, EtcdError>>>;
+type RevisionRequest = Shared<BoxFuture<'static, Result<i64, EtcdError>>>;
 
 impl SourceCluster {
     /// Connects lazily. If the source has authentication enabled, the configured user or client certificate must have
@@ -88,8 +88,8 @@ impl SourceCluster {
     pub fn new(cluster: Cluster) -> Arc<Self> {
         Arc::new_cyclic(|weak_self| Self {
             cluster,
-            next_round: Mutex::default(),
-            round_lock: tokio::sync::Mutex::default(),
+            next_request: Mutex::default(),
+            request_lock: tokio::sync::Mutex::default(),
             weak_self: weak_self.clone(),
         })
     }
@@ -110,7 +110,7 @@ impl SourceCluster {
     /// Makes a unary call with a timeout, trying `endpoint` first.
     ///
     /// # Errors
-    /// The source's error, `Timeout`, or `Unavailable` if the request was never sent.
+    /// The source's error, `Unavailable` if the request was never sent (safe to retry), or `Timeout` (outcome unknown).
     pub async fn invoke_at<Req: Message, Resp: Message + Default>(
         &self,
         endpoint: Option<&str>,
@@ -121,11 +121,11 @@ impl SourceCluster {
         let invoke = || self.cluster.invoke_at(endpoint, rpc.path(), request);
         let response = match endpoint {
             Some(_) => tokio::time::timeout(timeout, invoke()).await.ok(),
-            None if rpc.is_idempotent() => self.cluster.while_receiving(timeout, invoke()).await,
+            None if rpc.is_idempotent() => self.cluster.with_idle_timeout(timeout, invoke()).await,
             None => self.cluster.write(timeout, rpc.path(), request).await,
         };
         let response = response.ok_or(EtcdError::Timeout)?;
-        response.map_err(|status| error_of(&status))
+        response.map_err(|status| to_request_error(&status))
     }
 
     /// Picks the endpoint best suited for slow work: neither the one serving the watch, nor the leader, which renews
@@ -162,15 +162,15 @@ impl SourceCluster {
     /// A fresh response header with the source's ids and latest revision.
     ///
     /// # Errors
-    /// `Unavailable` or `Timeout` if the source is unreachable, or its authentication error.
+    /// `Unavailable` or `Timeout` if the source is unreachable: retry. After an authentication error, fix the credentials.
     pub async fn header(&self) -> Result<ResponseHeader, RequestError> {
         self.header_at(None).await
     }
 
-    /// Like [`SourceCluster::header`], but tries `endpoint` first, which has then applied the returned revision.
+    /// Like [`SourceCluster::header`], but tries `endpoint` first. The responding member has applied the revision.
     ///
     /// # Errors
-    /// `Unavailable` or `Timeout` if the source is unreachable, or its authentication error.
+    /// `Unavailable` or `Timeout` if the source is unreachable: retry. After an authentication error, fix the credentials.
     pub async fn header_at(&self, endpoint: Option<&str>) -> Result<ResponseHeader, RequestError> {
         let request =
             RangeRequest { key: Bytes::from_static(MISSING_KEY), ..RangeRequest::default() };
@@ -182,7 +182,7 @@ impl SourceCluster {
     /// Watches all keys, starting at this revision.
     ///
     /// # Errors
-    /// `Unavailable` or `Timeout` if the source is unreachable, or its authentication error.
+    /// `Unavailable` or `Timeout` if the source is unreachable: retry. After an authentication error, fix the credentials.
     pub async fn watch(&self, start_revision: i64) -> Result<ClusterWatch, RequestError> {
         self.open_watch(WatchCreateRequest {
             key: Bytes::from_static(b"\0"),
@@ -198,13 +198,13 @@ impl SourceCluster {
         // Refresh the token with a unary call first: a rejected watch is indistinguishable from a broken one.
         self.header().await?;
         let watch = self.cluster.watch(&HeaderMap::new(), create).await;
-        watch.map_err(|status| error_of(&status))
+        watch.map_err(|status| to_request_error(&status))
     }
 
     /// The source's compact revision, if it is later than `known`.
     ///
     /// # Errors
-    /// `Unavailable` or `Timeout` if the source is unreachable, or its authentication error.
+    /// `Unavailable` or `Timeout` if the source is unreachable: retry. After an authentication error, fix the credentials.
     pub async fn compacted_after(&self, known: i64) -> Result<Option<i64>, RequestError> {
         let known = known.max(1);
         let request = RangeRequest {
@@ -217,7 +217,7 @@ impl SourceCluster {
             Err(RequestError::Etcd(EtcdError::Compacted)) => {}
             Err(error) => return Err(error),
         }
-        // No RPC returns it, but a watch that starts too early is cancelled with the compact revision.
+        // A watch that starts at a compacted revision is cancelled, and that response has the compact revision.
         let create = WatchCreateRequest {
             key: Bytes::from_static(MISSING_KEY),
             start_revision: known,
@@ -226,7 +226,7 @@ impl SourceCluster {
         let mut watch = self.open_watch(create).await?;
         let cancelled = async {
             loop {
-                let response = watch.next().await.map_err(|status| error_of(&status))?;
+                let response = watch.next().await.map_err(|status| to_request_error(&status))?;
                 if response.compact_revision > 0 {
                     return Ok(Some(response.compact_revision));
                 }
@@ -241,7 +241,7 @@ impl SourceCluster {
     /// Downloads a snapshot into this directory.
     ///
     /// # Errors
-    /// The source's error, or `Unknown` if the file cannot be written or would exceed `bytes_max`.
+    /// The source's error, or `Unknown` if the file cannot be written or would exceed `bytes_max`. Safe to retry.
     pub async fn save_snapshot(
         &self,
         directory: &Path,
@@ -253,14 +253,14 @@ impl SourceCluster {
         let body = one_message(&SnapshotRequest {});
         let path = rpc::SNAPSHOT.path();
         let response = self.cluster.stream(path, &HeaderMap::new(), body).await;
-        let response = response.map_err(|status| error_of(&status))?;
+        let response = response.map_err(|status| to_request_error(&status))?;
         let mut responses = Responses::new(response.map(ResponseBody::streaming));
         let snapshot = SnapshotFile::of(directory);
         let file = tokio::fs::File::create(&snapshot.0).await;
         let mut file = file.map_err(|error| failed(&error))?;
         let mut written = 0;
         while let Some(message) = responses.next_message().await {
-            let message = message.map_err(|status| error_of(&status))?;
+            let message = message.map_err(|status| to_request_error(&status))?;
             let part = SnapshotResponse::decode(message).map_err(|error| failed(&error))?;
             written += part.blob.len() as u64;
             let bytes = written + part.remaining_bytes;
@@ -278,17 +278,17 @@ impl SourceCluster {
 
     /// Gets the latest revision from a request that starts after this call. Concurrent callers share it, as with read
     /// index.
-    fn join_round(&self) -> Round {
-        let mut next = self.next_round.lock();
-        if let Some(round) = &*next {
-            return round.clone();
+    fn batched_revision(&self) -> RevisionRequest {
+        let mut next = self.next_request.lock();
+        if let Some(request) = &*next {
+            return request.clone();
         }
         let weak_self = self.weak_self.clone();
-        let round = async move {
+        let request = async move {
             let source = weak_self.upgrade().ok_or(EtcdError::Stopped)?;
-            let _guard = source.round_lock.lock().await;
-            // Later callers need a later request.
-            source.next_round.lock().take();
+            let _guard = source.request_lock.lock().await;
+            // Callers that arrive from now on need a new request, or they could get a stale revision.
+            source.next_request.lock().take();
             match source.header().await {
                 Ok(header) => Ok(header.revision),
                 Err(RequestError::Etcd(error)) => Err(error),
@@ -298,7 +298,7 @@ impl SourceCluster {
                 }
             }
         };
-        next.insert(round.boxed().shared()).clone()
+        next.insert(request.boxed().shared()).clone()
     }
 
     async fn execute_step(&self, request: Request) -> Result<(CommandOutput, i64), RequestError> {
@@ -316,7 +316,7 @@ impl SourceCluster {
             }
             Request::Txn(request) => invoke!(TXN, request, Txn: TxnResponse),
             Request::Compaction(request) => {
-                // A client that requests a physical compaction waits for this cluster's instead.
+                // With `physical`, the client waits for the local compaction, not for the source's.
                 let request = CompactionRequest { physical: false, ..request };
                 invoke!(COMPACT, request, Compaction: CompactionResponse)
             }
@@ -332,10 +332,8 @@ impl SourceCluster {
                 let revision = revision_of(response.header.as_ref());
                 (CommandOutput::Alarms(response.alarms), revision)
             }
-            Request::AuthEnable(request) => self.change_users(&rpc::AUTH_ENABLE, &request).await?,
-            Request::AuthDisable(request) => {
-                self.change_users(&rpc::AUTH_DISABLE, &request).await?
-            }
+            Request::AuthEnable(request) => self.change_auth(&rpc::AUTH_ENABLE, &request).await?,
+            Request::AuthDisable(request) => self.change_auth(&rpc::AUTH_DISABLE, &request).await?,
             Request::AuthUserAdd(user) => {
                 let has_password = !user.password_hash.is_empty();
                 let password = has_password
@@ -346,7 +344,7 @@ impl SourceCluster {
                     options: user.options,
                     ..AuthUserAddRequest::default()
                 };
-                self.change_users(&rpc::USER_ADD, &request).await?
+                self.change_auth(&rpc::USER_ADD, &request).await?
             }
             Request::AuthUserChangePassword(user) => {
                 let request = AuthUserChangePasswordRequest {
@@ -354,36 +352,36 @@ impl SourceCluster {
                     hashed_password: STANDARD.encode(&user.password_hash),
                     ..AuthUserChangePasswordRequest::default()
                 };
-                self.change_users(&rpc::USER_CHANGE_PASSWORD, &request).await?
+                self.change_auth(&rpc::USER_CHANGE_PASSWORD, &request).await?
             }
             Request::AuthUserDelete(request) => {
-                self.change_users(&rpc::USER_DELETE, &request).await?
+                self.change_auth(&rpc::USER_DELETE, &request).await?
             }
             Request::AuthUserGrantRole(request) => {
-                self.change_users(&rpc::USER_GRANT_ROLE, &request).await?
+                self.change_auth(&rpc::USER_GRANT_ROLE, &request).await?
             }
             Request::AuthUserRevokeRole(request) => {
-                self.change_users(&rpc::USER_REVOKE_ROLE, &request).await?
+                self.change_auth(&rpc::USER_REVOKE_ROLE, &request).await?
             }
-            Request::AuthRoleAdd(request) => self.change_users(&rpc::ROLE_ADD, &request).await?,
+            Request::AuthRoleAdd(request) => self.change_auth(&rpc::ROLE_ADD, &request).await?,
             Request::AuthRoleDelete(request) => {
-                self.change_users(&rpc::ROLE_DELETE, &request).await?
+                self.change_auth(&rpc::ROLE_DELETE, &request).await?
             }
             Request::AuthRoleGrantPermission(request) => {
-                self.change_users(&rpc::ROLE_GRANT_PERMISSION, &request).await?
+                self.change_auth(&rpc::ROLE_GRANT_PERMISSION, &request).await?
             }
             Request::AuthRoleRevokePermission(request) => {
-                self.change_users(&rpc::ROLE_REVOKE_PERMISSION, &request).await?
+                self.change_auth(&rpc::ROLE_REVOKE_PERMISSION, &request).await?
             }
             other => {
                 return Err(RequestError::Unknown(format!(
-                    "a request that cannot be forwarded to the source cluster: {other:?}"
+                    "cannot forward this request to the source cluster: {other:?}"
                 )));
             }
         })
     }
 
-    async fn change_users(
+    async fn change_auth(
         &self,
         rpc: &Rpc,
         request: &impl Message,
@@ -420,15 +418,18 @@ impl Source for SourceCluster {
     }
 
     fn newest_revision(&self) -> BoxFuture<'_, Result<i64, RequestError>> {
-        let round = self.join_round();
-        async move { Ok(round.await?) }.boxed()
+        let request = self.batched_revision();
+        async move { Ok(request.await?) }.boxed()
     }
 
     fn renew_lease(&self, id: i64) -> BoxFuture<'_, Result<i64, RequestError>> {
         async move {
             let response = self.cluster.renew_lease(id, CALL_TIMEOUT);
             let response = tokio::time::timeout(CALL_TIMEOUT, response).await;
-            Ok(response.map_err(|_| EtcdError::Timeout)?.map_err(|status| error_of(&status))?.ttl)
+            Ok(response
+                .map_err(|_| EtcdError::Timeout)?
+                .map_err(|status| to_request_error(&status))?
+                .ttl)
         }
         .boxed()
     }
@@ -445,8 +446,8 @@ fn revision_of(header: Option<&ResponseHeader>) -> i64 {
     header.map_or(0, |header| header.revision)
 }
 
-/// Translates an error of the source for a client.
-fn error_of(status: &Status) -> RequestError {
+/// Converts the source's error into the one that the client sees.
+fn to_request_error(status: &Status) -> RequestError {
     match EtcdError::from_text(status.message()) {
         // Clients must not mistake this for a rejection of their own password.
         Some(EtcdError::AuthFailed) => RequestError::Unknown(format!(

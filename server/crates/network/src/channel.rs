@@ -28,7 +28,7 @@ pub enum ChannelError {
 }
 
 /// How long a caller waits for a new connection before trying another server. Connecting continues in the background.
-const HEAD_START: Duration = Duration::from_millis(250);
+const FAILOVER_DELAY: Duration = Duration::from_millis(250);
 
 type ConnectResult = Result<Channel, ChannelError>;
 
@@ -68,7 +68,7 @@ impl Connection {
     /// Returns the channel once it is open. Connecting continues if the caller stops waiting.
     ///
     /// # Errors
-    /// The cause of the failure, or `context deadline exceeded` if it is still connecting. Try another server.
+    /// [`ChannelError::Transport`], or [`ChannelError::Timeout`] if it is still connecting. Try another server.
     pub async fn open(&self) -> Result<Channel, ChannelError> {
         let latest_attempt = {
             let mut latest_attempt = self.latest_attempt.lock();
@@ -84,15 +84,14 @@ impl Connection {
                 }
             }
         };
-        let opened = tokio::time::timeout(HEAD_START, latest_attempt).await;
+        let opened = tokio::time::timeout(FAILOVER_DELAY, latest_attempt).await;
         opened.unwrap_or(Err(ChannelError::Timeout))
     }
 
     /// Sends a request.
     ///
     /// # Errors
-    /// The cause, if connecting fails or the connection breaks. If the body was read, the request may have taken
-    /// effect.
+    /// A [`ChannelError`] if the connection fails. If the request body was consumed, the request may have taken effect.
     pub async fn send(&self, request: Request<Body>) -> Result<Response<Body>, ChannelError> {
         let mut channel = self.open().await?;
         let sent = async { channel.ready().await?.call(request).await };
@@ -134,7 +133,7 @@ fn is_disconnected(error: &(dyn Error + 'static)) -> bool {
     error.is::<ConnectError>() || error.source().is_some_and(is_disconnected)
 }
 
-/// Returns the message of the innermost source.
+/// Returns the message of the innermost error in the `source()` chain.
 fn root_cause(error: &dyn Error) -> ChannelError {
     match error.source() {
         Some(source) => root_cause(source),
@@ -182,10 +181,10 @@ mod tests {
             let sent = connection.send(request()).await;
             assert!(sent.is_err(), "{sent:?}");
         }
-        assert_eq!(started.elapsed(), 4 * HEAD_START);
+        assert_eq!(started.elapsed(), 4 * FAILOVER_DELAY);
         assert_eq!(count.load(Ordering::Relaxed), 1);
         // It redials once the full timeout has passed.
-        tokio::time::sleep(HEAD_START).await;
+        tokio::time::sleep(FAILOVER_DELAY).await;
         assert!(connection.open().await.is_err());
         assert_eq!(count.load(Ordering::Relaxed), 2);
     }
@@ -196,14 +195,14 @@ mod tests {
             tokio::spawn(async move { server.write_all(&SETTINGS).await });
         });
         let sent = connection.send(request()).await;
-        assert!(sent.is_err(), "the server has gone");
-        let again = async {
+        assert!(sent.is_err(), "the server closed the connection");
+        let reconnect = async {
             while count.load(Ordering::Relaxed) < 2 {
                 let sent = connection.send(request()).await;
-                assert!(sent.is_err(), "the server has gone");
+                assert!(sent.is_err(), "the server closed the connection");
             }
         };
-        let again = tokio::time::timeout(Duration::from_secs(30), again).await;
-        again.expect("a second connection");
+        let reconnect = tokio::time::timeout(Duration::from_secs(30), reconnect).await;
+        reconnect.expect("a second connection");
     }
 }

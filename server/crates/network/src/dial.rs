@@ -24,7 +24,7 @@ const ATTEMPT_DELAY: Duration = Duration::from_millis(200);
 /// unresponsive address would block the next one of the same family.
 ///
 /// # Errors
-/// The resolver's error, or that of the last attempt to fail.
+/// The resolver's error, or that of the last attempt to fail. Safe to retry.
 pub async fn connect(host: &str, port: u16, local: Option<IpAddr>) -> io::Result<TcpStream> {
     let is_usable = |remote: &SocketAddr| local.is_none_or(|ip| ip.is_ipv4() == remote.is_ipv4());
     let addresses = lookup_host((host, port)).await?.filter(is_usable).collect();
@@ -34,25 +34,25 @@ pub async fn connect(host: &str, port: u16, local: Option<IpAddr>) -> io::Result
 /// Like [`connect`], for `host:port`.
 ///
 /// # Errors
-/// `InvalidInput` if the address has no port, or an I/O error if resolving or connecting fails.
+/// `InvalidInput` if the address has no port. Errors from resolving or connecting are safe to retry.
 pub async fn connect_to(address: &str) -> io::Result<TcpStream> {
     let (host, port) = host_and_port(address)?;
     connect(&host, port, None).await
 }
 
-/// Like [`connect_to`], but honours `HTTPS_PROXY` and `NO_PROXY`. As in grpc-go, they apply without TLS too, and never
-/// to loopback addresses.
+/// Like [`connect_to`], but honours `HTTPS_PROXY` and `NO_PROXY`. As in grpc-go, both also apply to plaintext,
+/// but never to loopback addresses.
 ///
 /// # Errors
-/// An I/O error if the address is invalid, connecting fails, or the proxy rejects the tunnel.
+/// `InvalidInput` if the address has no port. Errors from connecting or from the proxy are safe to retry.
 pub async fn connect_through_proxy(address: &str) -> io::Result<TcpStream> {
     let (host, _) = host_and_port(address)?;
     let is_local = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
-    let variable = |name: &str| {
+    let env_var = |name: &str| {
         let values = [name.to_owned(), name.to_lowercase()].map(std::env::var);
         values.into_iter().flatten().find(|value| !value.is_empty()).unwrap_or_default()
     };
-    let rules = Matcher::builder().https(variable("HTTPS_PROXY")).no(variable("NO_PROXY")).build();
+    let rules = Matcher::builder().https(env_var("HTTPS_PROXY")).no(env_var("NO_PROXY")).build();
     let target = format!("https://{address}").parse::<Uri>().ok().filter(|_| !is_local);
     let Some((proxy, target)) = target.and_then(|uri| Some((rules.intercept(&uri)?, uri))) else {
         return connect_to(address).await;
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_zone_may_be_escaped() {
+    fn ipv6_zone_may_be_percent_encoded() {
         for address in ["[fe80::1%25eth0]:1", "[fe80::1%eth0]:1"] {
             assert_eq!(host_and_port(address).expect(address), ("fe80::1%eth0".to_owned(), 1));
         }

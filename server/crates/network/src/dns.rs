@@ -1,6 +1,6 @@
 //! Discovery through DNS SRV records.
 //!
-//! The service names are etcd's. The caller decides whether to trust an endpoint.
+//! The service names are etcd's. DNS is unauthenticated, so the caller must validate the endpoints.
 
 use std::fmt;
 
@@ -45,7 +45,7 @@ impl fmt::Display for Target {
 /// Looks up `_<service>._tcp.<domain>` and returns the records sorted by priority.
 ///
 /// # Errors
-/// The resolver's message if there are no records or no name server responds.
+/// [`DnsError::Lookup`] if the query fails or finds nothing (retry), or [`DnsError::Resolver`] (fix `resolv.conf`).
 pub fn lookup<'a>(
     service: &'a str,
     domain: &'a str,
@@ -90,7 +90,7 @@ pub fn service(service: &str, name: &str) -> String {
 /// Returns a domain's client URLs: `_etcd-client-ssl` (`https`) first, then `_etcd-client` (`http`).
 ///
 /// # Errors
-/// Both resolver messages, if both lookups fail.
+/// [`DnsError::NoService`] if both lookups fail. Check the SRV records, or retry.
 pub async fn client_endpoints(domain: &str, name: &str) -> Result<Vec<String>, DnsError> {
     let mut endpoints = Vec::new();
     let mut errors = Vec::new();

@@ -3,7 +3,7 @@
 //! This crate is independent of the protocol on top: it turns a URL and TLS settings into a byte stream. The exception
 //! is `channel`, which manages a gRPC client connection.
 
-mod callers;
+mod admission;
 pub mod channel;
 pub mod dial;
 pub mod dns;
@@ -12,5 +12,5 @@ pub mod stream;
 pub mod tls;
 mod url;
 
-pub use callers::Callers;
+pub use admission::ListenerKind;
 pub use url::{ListenUrl, Scheme, UrlError, join};

@@ -12,11 +12,10 @@ use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
 use crate::stream::BoxedStream;
 use crate::tls::Remote;
-use crate::{Callers, ListenUrl};
+use crate::{ListenUrl, ListenerKind};
 
 /// Delay after a failed accept, to avoid spinning when out of file descriptors.
 pub const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(10);
-/// The listen backlog.
 const BACKLOG: i32 = 4096;
 /// TCP keepalive interval for clients, as in etcd.
 const TCP_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
@@ -86,12 +85,12 @@ impl BoundSocket {
     /// Binds and starts listening.
     ///
     /// # Errors
-    /// The OS error, such as `AddrInUse`, with the address in its message.
+    /// The OS error, such as `AddrInUse`, with the address in its message. Free the address or choose another.
     pub fn bind(address: &Address, reuse_port: bool) -> io::Result<Self> {
         match address {
             Address::Tcp(requested) => {
                 let socket = bind_tcp(*requested, reuse_port).map_err(|error| {
-                    let reason = reason(&error);
+                    let reason = errno_text(&error);
                     io::Error::new(error.kind(), format!("listen tcp {requested}: bind: {reason}"))
                 })?;
                 let address = socket.local_addr()?.as_socket().unwrap_or(*requested);
@@ -101,7 +100,7 @@ impl BoundSocket {
                 let socket = bind_unix(path).map_err(|error| {
                     io::Error::new(
                         error.kind(),
-                        format!("listen unix {}: bind: {}", path.display(), reason(&error)),
+                        format!("listen unix {}: bind: {}", path.display(), errno_text(&error)),
                     )
                 })?;
                 Ok(Self { address: address.clone(), socket, file: Some(SocketFile(path.clone())) })
@@ -119,11 +118,11 @@ impl BoundSocket {
     /// of timing out.
     ///
     /// # Errors
-    /// An I/O error if the socket cannot be duplicated or registered.
+    /// An I/O error if the socket cannot be duplicated or registered. Treat it as fatal.
     pub async fn refuse_connections(&self) -> io::Result<Infallible> {
         let socket =
             Self { address: self.address.clone(), socket: self.socket.try_clone()?, file: None };
-        let socket = socket.register(Callers::Members)?;
+        let socket = socket.register(ListenerKind::Peers)?;
         loop {
             if socket.accept().await.is_err() {
                 tokio::time::sleep(ACCEPT_RETRY_INTERVAL).await;
@@ -134,18 +133,18 @@ impl BoundSocket {
     /// Registers the socket with the current runtime.
     ///
     /// # Errors
-    /// An I/O error if the runtime cannot register it.
-    pub fn register(self, callers: Callers) -> io::Result<Socket> {
+    /// An I/O error if the runtime cannot register it. Treat it as fatal.
+    pub fn register(self, kind: ListenerKind) -> io::Result<Socket> {
         let listener = match self.address {
             Address::Tcp(_) => Listener::Tcp(TcpListener::from_std(self.socket.into())?),
             Address::Unix(_) => Listener::Unix(UnixListener::from_std(self.socket.into())?),
         };
-        Ok(Socket { listener, callers, _file: self.file })
+        Ok(Socket { listener, kind, _file: self.file })
     }
 }
 
-/// Describes an error the way Go does.
-fn reason(error: &io::Error) -> String {
+/// Formats an OS error the way etcd prints it.
+fn errno_text(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::AddrInUse => "address already in use".to_owned(),
         io::ErrorKind::AddrNotAvailable => "cannot assign requested address".to_owned(),
@@ -159,15 +158,15 @@ fn bind_tcp(requested: SocketAddr, reuse_port: bool) -> io::Result<socket2::Sock
     // Go treats 0.0.0.0 as dual-stack, so etcd clients may connect over IPv6.
     if requested.ip() == IpAddr::from([0, 0, 0, 0]) {
         let dual_stack = SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), requested.port());
-        match bind_one(dual_stack, reuse_port) {
+        match bind_exact(dual_stack, reuse_port) {
             Err(error) if error.kind() != io::ErrorKind::AddrInUse => {}
             result => return result,
         }
     }
-    bind_one(requested, reuse_port)
+    bind_exact(requested, reuse_port)
 }
 
-fn bind_one(address: SocketAddr, reuse_port: bool) -> io::Result<socket2::Socket> {
+fn bind_exact(address: SocketAddr, reuse_port: bool) -> io::Result<socket2::Socket> {
     let socket =
         socket2::Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     // Let a restarted member rebind its port immediately.
@@ -200,7 +199,7 @@ fn bind_unix(path: &Path) -> io::Result<socket2::Socket> {
 /// A listening socket that is registered with a runtime.
 pub struct Socket {
     listener: Listener,
-    callers: Callers,
+    kind: ListenerKind,
     _file: Option<SocketFile>,
 }
 
@@ -211,7 +210,7 @@ enum Listener {
 
 /// An accepted connection.
 pub enum StreamSocket {
-    /// TCP, with the remote address, which cannot be queried after a reset.
+    /// TCP. The remote address is saved because `getpeername` fails after a connection reset.
     Tcp(TcpStream, SocketAddr),
     /// Over a Unix socket.
     Unix(UnixStream),
@@ -244,8 +243,8 @@ impl Socket {
     /// Waits until there are enough file descriptors for another connection. Cancel safe.
     pub async fn wait_for_capacity(&self) {
         match &self.listener {
-            Listener::Tcp(listener) => self.callers.wait_for_capacity(listener).await,
-            Listener::Unix(listener) => self.callers.wait_for_capacity(listener).await,
+            Listener::Tcp(listener) => self.kind.wait_for_capacity(listener).await,
+            Listener::Unix(listener) => self.kind.wait_for_capacity(listener).await,
         }
     }
 }
@@ -283,7 +282,7 @@ impl DetachedSocket {
     /// Registers the connection with the current runtime.
     ///
     /// # Errors
-    /// An I/O error if the runtime cannot register it.
+    /// An I/O error if the runtime cannot register it. Only this connection is lost.
     pub fn attach(self) -> io::Result<StreamSocket> {
         match self {
             Self::Tcp(stream, address) => {

@@ -18,14 +18,14 @@ pub type BoxedStream = Box<dyn ByteStream>;
 /// A stream that replays the bytes consumed for protocol detection.
 #[derive(Debug)]
 pub struct PeekedStream<S> {
-    first: Bytes,
+    peeked: Bytes,
     stream: S,
 }
 
 impl<S> PeekedStream<S> {
-    /// Prepends `first` to `stream`.
-    pub const fn new(first: Bytes, stream: S) -> Self {
-        Self { first, stream }
+    /// Prepends `peeked` to `stream`.
+    pub const fn new(peeked: Bytes, stream: S) -> Self {
+        Self { peeked, stream }
     }
 }
 
@@ -35,10 +35,10 @@ impl<S: AsyncRead + Unpin> AsyncRead for PeekedStream<S> {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.first.has_remaining() {
-            let length = self.first.len().min(buffer.remaining());
-            buffer.put_slice(&self.first[..length]);
-            self.first.advance(length);
+        if self.peeked.has_remaining() {
+            let length = self.peeked.len().min(buffer.remaining());
+            buffer.put_slice(&self.peeked[..length]);
+            self.peeked.advance(length);
             return Poll::Ready(Ok(()));
         }
         Pin::new(&mut self.stream).poll_read(context, buffer)

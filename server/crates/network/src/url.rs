@@ -3,7 +3,7 @@
 use std::fmt;
 use std::net::IpAddr;
 
-/// An invalid URL, with etcd's texts.
+/// An invalid URL, with the same messages as etcd.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum UrlError {
@@ -81,8 +81,7 @@ impl ListenUrl {
     /// Parses one URL by etcd's rules.
     ///
     /// # Errors
-    ///
-    /// etcd's message, for example `URL address does not have the form "host:port": http://a`.
+    /// A [`UrlError`] with etcd's message. Fix the URL.
     pub fn parse(text: &str) -> Result<Self, UrlError> {
         let text = text.trim();
         let Some((scheme, rest)) = split_scheme(text)? else {
@@ -125,8 +124,7 @@ impl ListenUrl {
     /// Parses a comma-separated list and sorts it lexicographically, as etcd does.
     ///
     /// # Errors
-    ///
-    /// etcd's message for the first invalid URL.
+    /// The [`UrlError`] of the first invalid URL. Fix the list.
     pub fn parse_list(text: &str) -> Result<Vec<Self>, UrlError> {
         let mut urls = text.split(',').map(Self::parse).collect::<Result<Vec<Self>, UrlError>>()?;
         urls.sort_by_cached_key(ToString::to_string);
@@ -210,7 +208,7 @@ pub(crate) fn decode_zone(host: &str) -> String {
     host.replacen("%25", "%", 1)
 }
 
-/// Go's `net.SplitHostPort`: the host loses its brackets, the port may be empty.
+/// Like Go's `net.SplitHostPort`. Strips the brackets from an IPv6 host. The port may be empty.
 pub(crate) fn split_host_port(address: &str) -> Option<(&str, &str)> {
     if let Some(rest) = address.strip_prefix('[') {
         let (host, after) = rest.split_once(']')?;
@@ -273,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_are_sorted_by_text() {
+    fn lists_are_sorted_lexicographically() {
         let urls = ListenUrl::parse_list("http://b:1, http://a:2").expect("valid");
         assert_eq!(join(&urls), "http://a:2,http://b:1");
     }

@@ -1,5 +1,5 @@
 //! Compression and encryption of stored snapshots. An artifact's suffixes give its format: `.zst` for Zstandard, then
-//! `.age` for age. Both can be read with standard tools.
+//! `.age` for age encryption. Both can be read with standard tools.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -22,13 +22,12 @@ pub struct WrongKey;
 pub const COMPRESSED: &str = ".zst";
 /// The suffix of an encrypted artifact.
 pub const ENCRYPTED: &str = ".age";
-/// The read buffer size.
 const BUFFER_BYTES: usize = 1 << 20;
 
 /// Uploads a file as an artifact. Returns the artifact's size and SHA-256.
 ///
 /// # Errors
-/// If the key is missing or invalid, the file cannot be read, or the upload fails.
+/// A missing or invalid key (fix the configuration), or an I/O or object store error (safe to retry).
 pub async fn upload(
     store: Arc<dyn ObjectStore>,
     name: String,
@@ -37,10 +36,10 @@ pub async fn upload(
 ) -> anyhow::Result<(u64, String)> {
     let writer = BufWriter::new(store, name.as_str().into());
     tokio::task::spawn_blocking(move || {
-        let output = Hashed::new(SyncIoBridge::new(writer));
+        let output = HashingIo::new(SyncIoBridge::new(writer));
         let mut output = write(file, &name, key.as_deref(), output)?;
         output.inner.shutdown()?;
-        Ok(output.result())
+        Ok(output.finalize())
     })
     .await?
 }
@@ -48,7 +47,7 @@ pub async fn upload(
 /// Downloads an artifact and writes its decoded content to a file.
 ///
 /// # Errors
-/// If the download fails, the SHA-256 does not match, the key is wrong, or the artifact is corrupt.
+/// [`WrongKey`], a checksum mismatch, a decoding error, or an I/O error. Discard the file; retry only I/O errors.
 pub async fn download(
     store: &dyn ObjectStore,
     name: String,
@@ -59,24 +58,24 @@ pub async fn download(
     let stream = store.get(&name.as_str().into()).await?.into_stream();
     tokio::task::spawn_blocking(move || {
         let reader = StreamReader::new(stream.map_err(io::Error::from));
-        let mut input = Hashed::new(SyncIoBridge::new(reader));
+        let mut input = HashingIo::new(SyncIoBridge::new(reader));
         let buffered = BufReader::with_capacity(BUFFER_BYTES, &mut input);
-        let read = read(buffered, &name, key.as_deref(), &mut file);
+        let decoded = read(buffered, &name, key.as_deref(), &mut file);
         // The checksum covers the whole artifact, even if decoding stopped early.
         io::copy(&mut input, &mut io::sink())?;
-        let (_, actual) = input.result();
+        let (_, actual) = input.finalize();
         if let Some(expected) = sha256.filter(|expected| *expected != actual) {
             bail!("{name} is damaged: its checksum is {actual} and should be {expected}");
         }
-        read.with_context(|| format!("{name} cannot be read"))
+        decoded.with_context(|| format!("{name} cannot be read"))
     })
     .await?
 }
 
-/// Encodes a snapshot as `name` specifies, and returns the writer. `key` is the output of `age-keygen`.
+/// Compresses and encrypts a snapshot according to the suffixes of `name`. `key` is the output of `age-keygen`.
 ///
 /// # Errors
-/// If `name` requires a key and it is missing or invalid, or on an I/O error.
+/// A missing or invalid key if `name` requires one, or an I/O error. Discard the output.
 pub fn write<W: Write>(
     snapshot: impl Read,
     name: &str,
@@ -106,7 +105,7 @@ fn compress<W: Write>(mut snapshot: impl Read, name: &str, mut output: W) -> io:
 /// Decodes an artifact into the snapshot it contains.
 ///
 /// # Errors
-/// If the artifact is corrupt or encrypted with a different key ([`WrongKey`]), or on an I/O error.
+/// [`WrongKey`], a missing or invalid key, a corrupt artifact, or an I/O error. Discard the output.
 pub fn read(
     artifact: impl BufRead,
     name: &str,
@@ -138,38 +137,38 @@ fn identities(key: Option<&str>) -> anyhow::Result<IdentityFile<age::NoCallbacks
         )
     })?;
     IdentityFile::from_buffer(key.as_bytes())
-        .context("the key is not the output of age-keygen, with AGE-SECRET-KEY; check --age-key-file, or age.key in the Secret")
+        .context("the key is not an age identity (AGE-SECRET-KEY-..., from age-keygen); check --age-key-file, or age.key in the Secret")
 }
 
 /// Counts and hashes the bytes that pass through.
-struct Hashed<T> {
+struct HashingIo<T> {
     inner: T,
     digest: Sha256,
     bytes: u64,
 }
 
-impl<T> Hashed<T> {
+impl<T> HashingIo<T> {
     fn new(inner: T) -> Self {
         Self { inner, digest: Sha256::new(), bytes: 0 }
     }
 
-    fn update(&mut self, part: &[u8]) {
-        self.digest.update(part);
-        self.bytes += part.len() as u64;
+    fn update(&mut self, chunk: &[u8]) {
+        self.digest.update(chunk);
+        self.bytes += chunk.len() as u64;
     }
 
     /// The number of bytes, and their SHA-256 in hexadecimal.
-    fn result(self) -> (u64, String) {
+    fn finalize(self) -> (u64, String) {
         let digest = self.digest.finalize();
         let text = digest.iter().map(|byte| format!("{byte:02x}")).collect();
         (self.bytes, text)
     }
 }
 
-impl<T: Write> Write for Hashed<T> {
-    fn write(&mut self, part: &[u8]) -> io::Result<usize> {
-        let count = self.inner.write(part)?;
-        self.update(&part[..count]);
+impl<T: Write> Write for HashingIo<T> {
+    fn write(&mut self, chunk: &[u8]) -> io::Result<usize> {
+        let count = self.inner.write(chunk)?;
+        self.update(&chunk[..count]);
         Ok(count)
     }
 
@@ -178,7 +177,7 @@ impl<T: Write> Write for Hashed<T> {
     }
 }
 
-impl<T: Read> Read for Hashed<T> {
+impl<T: Read> Read for HashingIo<T> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.inner.read(buffer)?;
         self.update(&buffer[..count]);

@@ -33,7 +33,7 @@ fn an_artifact_round_trips() {
 }
 
 #[test]
-fn without_the_key_nothing_is_written_or_read() {
+fn missing_invalid_or_wrong_key_is_rejected() {
     assert!(write_artifact(&b"x"[..], "a.db.age", None, Vec::new()).is_err());
     let written = write_artifact(&b"x"[..], "a.db.age", Some(&key()), Vec::new()).unwrap();
     let other = key();

@@ -14,7 +14,7 @@ use object_store::local::LocalFileSystem;
 use object_store::prefix::PrefixStore;
 use object_store::{ClientConfigKey, ObjectStore};
 
-/// Use an idle timeout. The library's default limits a whole request to 30 s, even a large download.
+/// Rely on a read timeout. By default, `object_store` limits a whole request to 30 s, too short for a large download.
 const TIMEOUTS: [(ClientConfigKey, &str); 2] =
     [(ClientConfigKey::Timeout, "24h"), (ClientConfigKey::ReadTimeout, "60s")];
 
@@ -32,7 +32,7 @@ pub enum Service {
     Directory,
 }
 
-/// A storage location. Credentials and empty fields come from the provider's usual environment variables.
+/// A storage location. The provider's usual environment variables supply credentials, and defaults for empty fields.
 ///
 /// ```no_run
 /// let store = metastore_object_stores::Location::parse("s3://backups/prod")?.open()?;
@@ -40,7 +40,7 @@ pub enum Service {
 /// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Location<'a> {
-    /// The kind of store.
+    /// The storage provider.
     pub service: Service,
     /// The bucket, container or directory path. It must exist.
     pub bucket: &'a str,
@@ -58,7 +58,7 @@ impl<'a> Location<'a> {
     /// Parses `s3://bucket/prefix`, `gs://bucket/prefix`, `az://container/prefix` or a directory path.
     ///
     /// # Errors
-    /// If the URL has any other scheme.
+    /// If the URL has any other scheme. Report it as a usage error.
     pub fn parse(text: &'a str) -> anyhow::Result<Self> {
         let (scheme, path) = text.split_once("://").unwrap_or(("file", text));
         let service = match scheme {
@@ -69,22 +69,22 @@ impl<'a> Location<'a> {
             "s3" => Service::S3,
             "gs" => Service::Gcs,
             "az" => Service::Azure,
-            _ => bail!("{text}: unknown kind of store; use s3://, gs://, az:// or a directory"),
+            _ => bail!("{text}: unsupported URL scheme; use s3://, gs://, az:// or a directory"),
         };
         let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
         Ok(Self { service, bucket, prefix, ..Self::default() })
     }
 
-    /// Opens the store without sending a request.
+    /// Creates the object store client without sending a request.
     ///
     /// # Errors
-    /// If the directory does not exist or the settings are invalid.
+    /// If the directory does not exist or the settings are invalid. Fix the configuration.
     pub fn open(&self) -> anyhow::Result<Arc<dyn ObjectStore>> {
         // Only fails if a crypto provider is already installed.
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let is_plain = |url: Option<String>| match url {
+        let is_http = |url: Option<String>| match url {
             Some(url) if !url.starts_with("http://") && !url.starts_with("https://") => {
-                bail!("the endpoint of the store, {url}, must begin with https:// or http://")
+                bail!("the object store endpoint {url} must begin with https:// or http://")
             }
             url => Ok(url.is_some_and(|url| url.starts_with("http://"))),
         };
@@ -100,8 +100,8 @@ impl<'a> Location<'a> {
                 {
                     builder = builder.with_config(key, value);
                 }
-                let is_plain = is_plain(builder.get_config_value(&Endpoint))?;
-                Arc::new(builder.with_allow_http(is_plain).build()?)
+                let is_http = is_http(builder.get_config_value(&Endpoint))?;
+                Arc::new(builder.with_allow_http(is_http).build()?)
             }
             Service::Gcs => {
                 let mut builder = GoogleCloudStorageBuilder::from_env();
@@ -120,10 +120,8 @@ impl<'a> Location<'a> {
                 {
                     builder = builder.with_config(key, value);
                 }
-                let is_plain = is_plain(builder.get_config_value(&Endpoint))?;
-                Arc::new(
-                    builder.with_allow_http(is_plain).with_container_name(self.bucket).build()?,
-                )
+                let is_http = is_http(builder.get_config_value(&Endpoint))?;
+                Arc::new(builder.with_allow_http(is_http).with_container_name(self.bucket).build()?)
             }
             Service::Directory => {
                 std::fs::metadata(self.bucket)

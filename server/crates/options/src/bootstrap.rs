@@ -13,7 +13,7 @@ use super::ConfigError;
 use super::typed::Config;
 use super::value::ClusterState;
 
-/// How two URL lists differ, with etcd's texts.
+/// How two URL lists differ, with the same messages as etcd.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum AddressMismatch {
@@ -36,8 +36,7 @@ impl InitialCluster {
     /// Parses `name=URL,name=URL`. A name may appear several times.
     ///
     /// # Errors
-    ///
-    /// If a URL is invalid.
+    /// The [`UrlError`] of the first invalid URL. Fix the option.
     pub fn parse(text: &str) -> Result<Self, UrlError> {
         let mut members: BTreeMap<String, Vec<ListenUrl>> = BTreeMap::new();
         for part in text.split(',').filter(|part| !part.is_empty()) {
@@ -73,12 +72,10 @@ impl fmt::Display for InitialCluster {
 impl Config {
     /// Parses and validates `--initial-cluster`. Only call this for a member without data.
     ///
-    /// Host names are only resolved if these URLs differ textually from `--initial-advertise-peer-urls`.
+    /// Host names are only resolved if this member's URLs differ textually from `--initial-advertise-peer-urls`.
     ///
     /// # Errors
-    ///
-    /// [`ConfigError::Invalid`] with etcd's text if a URL is invalid or repeated, or this member is missing or
-    /// different.
+    /// [`ConfigError::Invalid`] if a URL is invalid or repeated, or this member's entry is missing or wrong. Fatal.
     pub fn initial_cluster(&self) -> Result<InitialCluster, ConfigError> {
         self.check_cluster(&self.initial_cluster_text)
     }
@@ -86,9 +83,7 @@ impl Config {
     /// Like [`Config::initial_cluster`], for a discovered member list.
     ///
     /// # Errors
-    ///
-    /// [`ConfigError::Invalid`] with etcd's text if a URL is invalid or repeated, or this member is missing or
-    /// different.
+    /// [`ConfigError::Invalid`] if a URL is invalid or repeated, or this member's entry is missing or wrong. Fatal.
     pub fn check_cluster(&self, text: &str) -> Result<InitialCluster, ConfigError> {
         let cluster = InitialCluster::parse(text).map_err(|error| {
             ConfigError::invalid(format!("error setting up initial cluster: {error}"))
@@ -148,8 +143,7 @@ impl Config {
 /// Compares two sorted URL lists textually, then by resolved address.
 ///
 /// # Errors
-///
-/// A description of the first difference, or of a failed lookup.
+/// An [`AddressMismatch`] for the first difference. [`AddressMismatch::Unresolved`] may be temporary.
 pub fn same_addresses(left: &[ListenUrl], right: &[ListenUrl]) -> Result<(), AddressMismatch> {
     let quoted = |urls: &[ListenUrl]| {
         format!(
@@ -174,11 +168,11 @@ pub fn same_addresses(left: &[ListenUrl], right: &[ListenUrl]) -> Result<(), Add
 }
 
 fn resolve(url: &ListenUrl) -> Result<String, AddressMismatch> {
-    // etcd does not resolve this name either.
+    // etcd does not resolve `localhost` either.
     if url.is_unix() || url.host == "localhost" {
         return Ok(url.to_string());
     }
-    // An IPv6 address has many spellings.
+    // Normalize IP addresses, because an IPv6 address can be written in several ways.
     if let Some(address) = url.bind_address() {
         return Ok(ListenUrl::from_parts(
             url.scheme,

@@ -1,4 +1,4 @@
-//! Options for discovery through another etcd.
+//! Options for etcd v3 discovery.
 
 use std::time::Duration;
 
@@ -6,10 +6,10 @@ use metastore_network::tls::TlsSettings;
 
 use super::options::Options;
 
-/// Another etcd in which the members of a new cluster find each other.
+/// How to reach the discovery service: an etcd cluster through which the members of a new cluster find each other.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DiscoverySettings {
-    /// `--discovery-token`: the cluster's name there.
+    /// `--discovery-token`: identifies the new cluster in the discovery service.
     pub token: String,
     /// `--discovery-endpoints`: URLs, or `host:port`.
     pub endpoints: Vec<String>,
@@ -48,13 +48,13 @@ impl DiscoverySettings {
             keepalive_time: options.discovery_keepalive_time,
             keepalive_timeout: options.discovery_keepalive_timeout,
             tls: is_secure.then_some(tls),
-            user: user(&options.discovery_user, &options.discovery_password),
+            user: credentials(&options.discovery_user, &options.discovery_password),
         })
     }
 }
 
 /// The user and password, which may be given together as `name:password`.
-fn user(name: &str, password: &str) -> Option<(String, String)> {
+fn credentials(name: &str, password: &str) -> Option<(String, String)> {
     if name.is_empty() {
         return None;
     }

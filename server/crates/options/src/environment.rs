@@ -1,4 +1,4 @@
-//! Options from the environment: `ETCD_…` for etcd's, `METASTORE_…` for our own.
+//! Environment variables: `ETCD_…` for etcd's options, `METASTORE_…` for MetaStore-specific ones.
 
 use super::options::{FLAGS_THAT_BECAME_GATES, OPTIONS};
 use super::settings::{Settings, Target};
@@ -15,8 +15,7 @@ const NOT_OPTIONS: &[&str] = &["ETCD_UNSUPPORTED_ARCH", CONFIG_FILE_VARIABLE];
 /// Empty variables count as unset, as in etcd.
 ///
 /// # Errors
-///
-/// If a value is invalid or, as in etcd, an option is set by both a flag and a variable.
+/// [`ConfigError::Invalid`] for a bad value, or [`ConfigError::Conflict`] if a flag sets the same option. Fatal.
 pub fn apply(
     settings: &mut Settings,
     environment: &[(String, String)],
@@ -63,7 +62,7 @@ pub fn apply(
     Ok(())
 }
 
-/// The setting that a variable refers to, including older spellings.
+/// The setting that a variable refers to, including deprecated names.
 fn target(variable: &str) -> Option<Target> {
     if !variable.starts_with("ETCD_") && !variable.starts_with("METASTORE_") {
         return None;
@@ -72,7 +71,7 @@ fn target(variable: &str) -> Option<Target> {
         return Some(Target::Option(option));
     }
     let name = variable.strip_prefix("ETCD_")?.to_lowercase().replace('_', "-");
-    let is_older_spelling = name.starts_with("experimental-")
+    let is_deprecated_name = name.starts_with("experimental-")
         || FLAGS_THAT_BECAME_GATES.iter().any(|(flag, _)| *flag == name);
-    if is_older_spelling { Target::find(&name) } else { None }
+    if is_deprecated_name { Target::find(&name) } else { None }
 }

@@ -5,7 +5,7 @@ use std::fmt;
 
 use metastore_proto::parse_boolean;
 
-/// An invalid `--feature-gates`, with etcd's texts.
+/// An invalid `--feature-gates` value, with the same messages as etcd.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum GateError {
@@ -22,22 +22,19 @@ pub enum GateError {
 pub struct FeatureGate {
     /// Its name on the command line.
     pub name: &'static str,
-    /// True for ALPHA, false for BETA: decides which of `AllAlpha` and `AllBeta` covers it.
+    /// Whether the gate is alpha (covered by `AllAlpha`) or beta (covered by `AllBeta`).
     pub is_alpha: bool,
     /// Its value when it is not set.
     pub default: bool,
     /// What setting it does. Starts with "no effect" if it does nothing.
     pub meaning: &'static str,
+    /// Whether setting it changes anything.
+    pub has_effect: bool,
 }
 
-/// The prefix of the description of a gate without effect.
-const NO_EFFECT: &str = "no effect";
-
 impl FeatureGate {
-    /// Whether setting it changes anything.
-    #[must_use]
-    pub fn has_effect(&self) -> bool {
-        !self.meaning.starts_with(NO_EFFECT)
+    const fn without_effect(self) -> Self {
+        Self { has_effect: false, ..self }
     }
 }
 
@@ -47,10 +44,10 @@ const fn gate(
     default: bool,
     meaning: &'static str,
 ) -> FeatureGate {
-    FeatureGate { name, is_alpha, default, meaning }
+    FeatureGate { name, is_alpha, default, meaning, has_effect: true }
 }
 
-/// The gates of etcd 3.7, by name.
+/// The gates of etcd 3.7, sorted by name.
 pub const FEATURE_GATES: &[FeatureGate] = &[
     gate(
         "CompactHashCheck",
@@ -62,13 +59,13 @@ pub const FEATURE_GATES: &[FeatureGate] = &[
         "FastLeaseKeepAlive",
         false,
         true,
-        "off: a renewal waits until everything committed is applied",
+        "if disabled, a lease renewal waits until all committed entries are applied",
     ),
     gate(
         "InitialCorruptCheck",
         true,
         false,
-        "a member compares its data with the others' before it serves; kubeadm sets it",
+        "a member compares its data with its peers before serving clients; kubeadm enables this gate",
     ),
     gate(
         "LeaseCheckpoint",
@@ -81,7 +78,8 @@ pub const FEATURE_GATES: &[FeatureGate] = &[
         true,
         false,
         "no effect: checkpoints are always stored, as in etcd since 3.6",
-    ),
+    )
+    .without_effect(),
     gate(
         "PriorityRequest",
         true,
@@ -99,8 +97,10 @@ pub const FEATURE_GATES: &[FeatureGate] = &[
         true,
         false,
         "no effect: defragmentation does not block requests",
-    ),
-    gate("TxnModeWriteWithSharedBuffer", false, true, "no effect: there is no such buffer"),
+    )
+    .without_effect(),
+    gate("TxnModeWriteWithSharedBuffer", false, true, "no effect: there is no such buffer")
+        .without_effect(),
 ];
 
 const ALL_ALPHA: &str = "AllAlpha";
@@ -116,8 +116,7 @@ impl FeatureGates {
     /// Parses `Name=true,Other=false`. An empty string sets nothing.
     ///
     /// # Errors
-    ///
-    /// With etcd's text, if a gate is unknown or its value is not a boolean.
+    /// A [`GateError`] if a gate is unknown or its value is not a boolean. Fix the option.
     pub fn parse(text: &str) -> Result<Self, GateError> {
         Self::default().merge(text)
     }
@@ -163,7 +162,7 @@ impl FeatureGates {
         self.set.iter().filter_map(|(name, value)| {
             FEATURE_GATES
                 .iter()
-                .any(|gate| gate.name == name && gate.default != *value && !gate.has_effect())
+                .any(|gate| gate.name == name && gate.default != *value && !gate.has_effect)
                 .then_some(name.as_str())
         })
     }
@@ -182,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gates_are_read_as_etcd_reads_them() {
+    fn gates_are_parsed_as_in_etcd() {
         let gates =
             FeatureGates::parse("InitialCorruptCheck=true, CompactHashCheck=false").expect("valid");
         assert!(gates.is_enabled("InitialCorruptCheck"));

@@ -1,4 +1,4 @@
-//! The configuration file: YAML or JSON with the keys of etcd's file.
+//! The configuration file: YAML or JSON with the same keys as in etcd.
 
 use metastore_network::ListenUrl;
 use serde_json::{Map, Value as Json};
@@ -18,10 +18,6 @@ const SECTIONS: &[&str] =
 /// Parses a configuration file.
 ///
 /// Unknown keys are skipped as in etcd, but with a warning, so that a typo does not go unnoticed.
-///
-/// # Errors
-///
-/// With etcd's text, if the YAML is invalid or a value has the wrong type.
 pub(crate) fn parse(text: &str, notices: &mut Vec<Notice>) -> Result<Settings, String> {
     let mut settings = Settings::default();
     if text.trim().is_empty() {
@@ -89,9 +85,8 @@ fn is_section(path: &str) -> bool {
     OPTIONS.iter().any(|option| option.file_path().starts_with(&prefix))
 }
 
-/// Keys that etcd no longer knows and skips in old files. Their flags are still recognized, to explain why they are
-/// rejected.
-const KEYS_UNTIL_VERSION_2: &[&str] = &["discovery", "discovery-proxy"];
+/// Keys for v2 discovery. They are skipped in the file, as in etcd, whereas the equivalent flags are rejected.
+const V2_ONLY_KEYS: &[&str] = &["discovery", "discovery-proxy"];
 
 fn apply(
     settings: &mut Settings,
@@ -104,7 +99,7 @@ fn apply(
         return Ok(());
     }
     match target(path) {
-        // Older files carry them with values of any type.
+        // Legacy options are ignored, whatever the type of their value.
         Some(Target::Option(option)) if is_legacy(option) => Ok(()),
         Some(Target::Option(option)) => {
             if let Some(value) = value(option, json)? {
@@ -129,7 +124,7 @@ fn apply(
 /// unknown outside it.
 fn target(path: &str) -> Option<Target> {
     let path = path.to_ascii_lowercase();
-    if KEYS_UNTIL_VERSION_2.contains(&path.as_str()) {
+    if V2_ONLY_KEYS.contains(&path.as_str()) {
         return None;
     }
     if let Some(option) = OPTIONS.iter().find(|option| option.file_path() == path) {
@@ -168,7 +163,6 @@ fn value(option: &OptionSpec, json: &Json) -> Result<Option<Value>, String> {
                 if !words.contains(&word.as_str()) {
                     return Err(match option.name {
                         "initial-cluster-state" => format!("unexpected clusterState {word:?}"),
-                        // etcd's sample file still has 'proxy' here, which etcd ignores.
                         name => format!("invalid value {word:?} for {name}"),
                     });
                 }
@@ -183,7 +177,7 @@ fn value(option: &OptionSpec, json: &Json) -> Result<Option<Value>, String> {
                     format!("unexpected error setting up {}: {error}", option.name)
                 })?)
             }
-            Kind::UrlsOrStar => {
+            Kind::UrlsOrWildcard => {
                 let text = text_of(json).ok_or_else(type_error)?;
                 if text.is_empty() {
                     return Ok(None);
@@ -192,7 +186,7 @@ fn value(option: &OptionSpec, json: &Json) -> Result<Option<Value>, String> {
                     format!("unexpected error setting up {}: {error}", option.name)
                 })?
             }
-            // etcd reads this one as a string.
+            // etcd expects a comma-separated string here, not a list.
             Kind::Set if option.name == "host-whitelist" => {
                 let text = text_of(json).ok_or_else(type_error)?;
                 if text.is_empty() {
@@ -211,14 +205,13 @@ fn value(option: &OptionSpec, json: &Json) -> Result<Option<Value>, String> {
     Ok(Some(value))
 }
 
-/// An integer, also in float notation: `1e4`, `8589934592.0`.
+/// Reads an integer, which may be in float notation such as `1e4` or `8589934592.0`.
 fn signed(json: &Json) -> Option<i64> {
-    // Above 2^53, neighbouring integers are the same float.
+    // Above 2^53, an `f64` cannot represent every integer.
     const LARGEST_EXACT: f64 = 9_007_199_254_740_992.0;
     json.as_i64().or_else(|| {
         let number = json.as_f64()?;
         let is_exact = number.fract() == 0.0 && number.abs() <= LARGEST_EXACT;
-        // In this range the conversion keeps the value.
         is_exact.then_some(number as i64)
     })
 }
@@ -227,13 +220,12 @@ fn unsigned(json: &Json) -> Option<u64> {
     json.as_u64().or_else(|| signed(json).and_then(|number| u64::try_from(number).ok()))
 }
 
-/// A string. YAML reads `name: off` as a boolean and `name: 010` as a number. Converting those back would change the
+/// YAML reads `name: off` as a boolean and `name: 010` as a number. Converting those back would change the
 /// name, so they are rejected, as in etcd.
 fn text_of(json: &Json) -> Option<String> {
     json.as_str().map(str::to_owned)
 }
 
-/// A list of strings.
 fn list(json: &Json) -> Option<Vec<String>> {
     match json {
         Json::Array(words) => words.iter().map(text_of).collect(),
@@ -242,7 +234,7 @@ fn list(json: &Json) -> Option<Vec<String>> {
 }
 
 /// Keys that etcd reads into a separate struct, whose name appears in its errors.
-const KEYS_OF_CONFIG_JSON: &[&str] = &[
+const CONFIG_JSON_KEYS: &[&str] = &[
     "listen-peer-urls",
     "listen-client-urls",
     "listen-client-http-urls",
@@ -263,10 +255,10 @@ fn mismatch(path: &str, kind: Kind, json: &Json) -> String {
             "securityConfig.configJSON"
         }
         Some(("discovery-config", _)) => "ConfigSpec.Config",
-        _ if KEYS_OF_CONFIG_JSON.contains(&path) => "configYAML.configJSON",
+        _ if CONFIG_JSON_KEYS.contains(&path) => "configYAML.configJSON",
         _ => "configYAML.Config",
     };
-    // Go only quotes the number if a number was expected.
+    // Go's JSON decoder only includes the value in the error if the field is numeric.
     let actual = match (json, kind) {
         (
             Json::Number(number),
@@ -332,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_and_numbers_are_read_as_etcd_reads_them() {
+    fn keys_and_numbers_are_parsed_as_in_etcd() {
         let (settings, notices) = read(
             "Name: a\nname: b\nsnapshot-count: 1e4\nmax-txn-ops: 010\nquota-backend-bytes: 8589934592.0\npre-vote: off\n",
         )
@@ -347,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn sections_reach_their_options() {
+    fn nested_keys_set_their_options() {
         let (settings, notices) = read(
             "client-transport-security:\n  cert-file: a.crt\n  allowed-hostname: [x]\n  allowed-cn: [root]\npeer-transport-security:\n  auto-tls: true\nsocket-options:\n  reuse-port: true\n",
         )
@@ -375,7 +367,7 @@ mod tests {
 
     #[test]
     fn unknown_keys_are_skipped_with_a_notice() {
-        // Outside of its section cert-file is unknown, in etcd too.
+        // As in etcd, `cert-file` is not a valid top-level key.
         let (settings, notices) = read("nmae: a\ncert-file: x\n").expect("valid");
         assert!(settings.changed().next().is_none());
         assert_eq!(notices.len(), 2);

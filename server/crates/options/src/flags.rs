@@ -8,7 +8,7 @@ use super::settings::{Settings, Target};
 /// The parsed command line.
 #[derive(Debug, Default)]
 pub struct CommandLine {
-    /// The options that it set.
+    /// The options set by flags.
     pub settings: Settings,
     /// `--config-file`.
     pub config_file: Option<String>,
@@ -23,7 +23,7 @@ pub struct CommandLine {
 pub enum FlagError {
     /// `-h` or `--help`.
     Help,
-    /// Anything else, with the text of Go's flag package.
+    /// An invalid flag or value. The message matches that of Go's `flag` package.
     Bad(String),
 }
 
@@ -50,7 +50,7 @@ pub fn parse(arguments: &[String]) -> Result<CommandLine, FlagError> {
                 FlagError::Bad(format!("flag provided but not defined: -{name}{hint}"))
             }
         })?;
-        if !flag.is_bare() && value.is_none() {
+        if !flag.is_switch() && value.is_none() {
             value = Some(
                 rest.next()
                     .cloned()
@@ -77,7 +77,7 @@ fn split(argument: &str) -> Result<Option<(&str, Option<&str>)>, FlagError> {
     }))
 }
 
-/// A flag: an option of the table, or one of the two that exist only on the command line.
+/// `ConfigFile` and `Version` are separate because they are not in the `OPTIONS` table.
 enum Flag {
     Setting(Target),
     ConfigFile,
@@ -93,9 +93,9 @@ impl Flag {
         }
     }
 
-    fn is_bare(&self) -> bool {
+    fn is_switch(&self) -> bool {
         match self {
-            Self::Setting(target) => target.kind().is_bare(),
+            Self::Setting(target) => target.kind().is_switch(),
             Self::ConfigFile => false,
             Self::Version => true,
         }
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_are_read_as_go_reads_them() {
+    fn go_flag_syntax_is_accepted() {
         for arguments in [
             &["-name", "a"][..],
             &["--name", "a"],
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_flags_are_rejected_with_the_go_text() {
+    fn bad_flags_are_rejected_with_the_etcd_message() {
         for (arguments, text) in [
             (&["--nmae=a"][..], "flag provided but not defined: -nmae"),
             (&["--name"], "flag needs an argument: -name"),
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn older_spellings_are_accepted() {
+    fn deprecated_names_are_accepted() {
         let line = read(&[
             "--experimental-watch-progress-notify-interval=5s",
             "--experimental-initial-corrupt-check",

@@ -32,7 +32,7 @@ pub fn help_text() -> String {
     let mut text = String::new();
     for group in Group::ALL {
         write_line(&mut text, format_args!("\n{}:", group.title()));
-        for option in of_group(*group) {
+        for option in options_in(*group) {
             let default = shown_default(option);
             write_line(&mut text, format_args!("  --{} '{default}'", option.name));
             write_line(&mut text, format_args!("    {}", description(option)));
@@ -71,10 +71,10 @@ key of the configuration file.
 * `--config-file` (or `ETCD_CONFIG_FILE`) names a YAML or JSON file. With it, flags and environment are
   ignored. Durations in the file are integer nanoseconds; lists of URLs are one comma-separated string. A
   key has the name of the option unless the table gives another one; `a.b` means key `b` in section `a`.
-* Options spelt `--experimental-…`, as etcd 3.5 and 3.6 had them, are accepted.
-* Flags of older versions without any meaning today are accepted and ignored.
+* The `--experimental-…` names from etcd 3.5 and 3.6 are accepted.
+* Obsolete flags from older etcd versions are accepted and ignored.
 
-*Effect* says what an option does here: **yes**; **none**, because there is no use for it; **rejected**: a value
+*Effect* shows whether an option is supported. **yes**: it works. **none**: it is ignored. **rejected**: a value
 other than the default prevents startup, because silently running without the feature would be unsafe.
 ",
     );
@@ -82,7 +82,7 @@ other than the default prevents startup, because silently running without the fe
         write_line(&mut page, format_args!("\n## {}\n", group.title()));
         write_line(&mut page, format_args!("| Option | Type | Default | Effect | Description |"));
         write_line(&mut page, format_args!("|---|---|---|---|---|"));
-        for option in of_group(*group) {
+        for option in options_in(*group) {
             write_line(&mut page, format_args!("{}", table_row(option)));
         }
     }
@@ -96,7 +96,7 @@ other than the default prevents startup, because silently running without the fe
     page
 }
 
-fn of_group(group: Group) -> impl Iterator<Item = &'static OptionSpec> {
+fn options_in(group: Group) -> impl Iterator<Item = &'static OptionSpec> {
     OPTIONS.iter().filter(move |option| option.group == group && !is_legacy(option))
 }
 
@@ -126,7 +126,7 @@ fn description(option: &OptionSpec) -> String {
 fn meaning_of_empty(option: &OptionSpec) -> String {
     match option.empty {
         "" => String::new(),
-        // It names the value itself, for example `0 = never`.
+        // The description already includes the value, as in `0 = never`.
         meaning if meaning.contains(" = ") => format!(" {meaning}."),
         meaning => format!(" Empty = {meaning}."),
     }

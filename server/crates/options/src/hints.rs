@@ -3,7 +3,7 @@
 use super::options::OPTIONS;
 use super::value::Kind;
 
-/// The Jaro similarity above which clap suggests a name, too.
+/// The Jaro similarity above which a flag is suggested. clap uses the same threshold.
 const SIMILARITY_MIN: f64 = 0.7;
 
 /// Suggests the most similar flag, if there is one.
@@ -23,7 +23,7 @@ pub fn for_invalid_value(kind: Kind) -> String {
             "an integer without a unit, such as 8589934592 for 8 GiB".to_owned()
         }
         Kind::Duration => "a duration with a unit, such as 500ms, 10s or 1h".to_owned(),
-        Kind::Urls | Kind::UrlsOrStar => {
+        Kind::Urls | Kind::UrlsOrWildcard => {
             "URLs with a scheme, a host and a port, such as http://127.0.0.1:2379".to_owned()
         }
         Kind::Boolean | Kind::Choice(_) => kind.describe(),

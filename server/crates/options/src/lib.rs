@@ -8,7 +8,7 @@
 //! ```
 //!
 //! The rules are etcd's: a configuration file replaces flags *and* environment, setting an option by both flag and
-//! variable is an error, and validation uses the same order and texts. Parsing never opens the store, binds a socket
+//! variable is an error, and validation has the same order and messages. Parsing never opens the store, binds a socket
 //! or resolves a name.
 
 mod bootstrap;
@@ -55,9 +55,9 @@ pub enum Parsed {
     },
     /// Print and exit with status 0 (`--help`, `--version`).
     Print {
-        /// For the standard output.
+        /// The text for stdout.
         stdout: String,
-        /// For the standard error output, written first.
+        /// The text for stderr, which is written first.
         stderr: String,
     },
 }
@@ -104,7 +104,7 @@ pub enum ConfigError {
     /// A value is missing, invalid or conflicts with another. Exit status 1.
     #[error("{message}")]
     Invalid {
-        /// etcd's text.
+        /// The error message, worded as in etcd where possible.
         message: String,
     },
     /// The member has no client URL to advertise. Exit status 1.
@@ -138,7 +138,7 @@ impl ConfigError {
         }
     }
 
-    /// Prints it on the standard error output: usage errors as text, others as a log line.
+    /// Prints the error to stderr: usage errors as text, others as a log line.
     pub fn report(&self) {
         match self {
             Self::Usage(text) => log::write_stderr(text),
@@ -162,7 +162,7 @@ impl ConfigError {
 /// Reads a password from a file, stripping the trailing newline.
 ///
 /// # Errors
-/// If the file is unreadable or empty.
+/// [`ConfigError::Invalid`] if the file is unreadable or empty. Fix the file.
 pub fn read_password(path: &Path) -> Result<String, ConfigError> {
     let invalid = |reason: &str| ConfigError::invalid(format!("{}: {reason}", path.display()));
     let text = std::fs::read_to_string(path).map_err(|error| invalid(&error.to_string()))?;
@@ -173,13 +173,11 @@ pub fn read_password(path: &Path) -> Result<String, ConfigError> {
 }
 
 impl Config {
-    /// Reads a process's configuration from its arguments (including its own name), its environment, and the
+    /// Reads a process's configuration from its arguments (including `argv[0]`), its environment, and the
     /// configuration file if one is given.
     ///
     /// # Errors
-    ///
-    /// If the options are invalid. Print the error with [`ConfigError::report`] and exit with
-    /// [`ConfigError::exit_code`].
+    /// A [`ConfigError`]. Print it with [`ConfigError::report`] and exit with [`ConfigError::exit_code`].
     pub fn from_process(
         arguments: impl IntoIterator<Item = OsString>,
         environment: impl IntoIterator<Item = (OsString, OsString)>,
@@ -280,7 +278,7 @@ pub mod fuzzing {
         match Config::from_process(words, environment) {
             Ok(Parsed::Start { config, .. }) => drop(config.effective()),
             Ok(_) => {}
-            Err(error) => assert!(!error.to_string().trim().is_empty(), "no reason"),
+            Err(error) => assert!(!error.to_string().trim().is_empty(), "empty error message"),
         }
     }
 

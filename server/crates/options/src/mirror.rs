@@ -12,7 +12,7 @@ use super::tls;
 pub struct MirrorSettings {
     /// `--mirror-endpoints`: URLs, or `host:port`.
     pub endpoints: Vec<String>,
-    /// `--mirror-cacert`, `--mirror-cert` and `--mirror-key`. `None`: none of them is given.
+    /// `--mirror-cacert`, `--mirror-cert` and `--mirror-key`, or `None` if no CA or certificate is set.
     pub tls: Option<TlsSettings>,
     /// `--mirror-user` and `--mirror-password-file`.
     pub user: Option<(String, PathBuf)>,
@@ -22,7 +22,7 @@ impl MirrorSettings {
     pub(super) fn new(options: &Options) -> Option<Self> {
         (!options.mirror_endpoints.is_empty()).then(|| Self {
             endpoints: options.mirror_endpoints.clone(),
-            tls: tls::of_source(options),
+            tls: tls::mirror_settings(options),
             user: (!options.mirror_user.is_empty()).then(|| {
                 let password_file = options.mirror_password_file.clone();
                 (options.mirror_user.clone(), password_file)

@@ -2,7 +2,7 @@
 //!
 //! Flags, environment variables, configuration file keys, `--help`, the reference page and the startup dump are all
 //! derived from it. Names, kinds and defaults are those of etcd 3.7, because manifests, operators and scripts rely on
-//! them. An option's status says what it does here.
+//! them. [`Status`] records whether MetaStore implements an option.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -76,9 +76,9 @@ impl Group {
 /// Support for an option.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
-    /// It works.
+    /// Implemented.
     Used,
-    /// It is accepted and changes nothing, because MetaStore has no use for it; the text explains why.
+    /// Accepted but has no effect, for the given reason.
     Ignored(&'static str),
     /// A non-default value is rejected, because silently ignoring it would be unsafe.
     Unsupported(&'static str),
@@ -91,7 +91,7 @@ pub struct OptionSpec {
     pub name: &'static str,
     /// The kind of its value.
     pub kind: Kind,
-    /// The default, as the command line would write it.
+    /// The default, in command-line syntax.
     pub default: &'static str,
     /// The unit, where the kind does not imply it.
     pub unit: &'static str,
@@ -157,7 +157,7 @@ impl OptionSpec {
         self
     }
 
-    const fn read_as(mut self, field: &'static str) -> Self {
+    const fn with_field(mut self, field: &'static str) -> Self {
         self.field = field;
         self
     }
@@ -186,7 +186,7 @@ impl OptionSpec {
     }
 }
 
-/// Finds an option by its name or an older spelling.
+/// Finds an option by its name or a deprecated name.
 #[must_use]
 pub fn find(name: &str) -> Option<&'static OptionSpec> {
     OPTIONS.iter().find(|option| option.name == name).or_else(|| {
@@ -218,19 +218,15 @@ const fn legacy(name: &'static str, kind: Kind) -> OptionSpec {
     OptionSpec::new(Group::Unsafe, name, kind, "", "").ignored(LEGACY)
 }
 
-/// Default number of revisions per compaction batch.
 const DEFAULT_COMPACTION_BATCH_LIMIT: usize = 1000;
-/// Default delay between compaction batches.
 const DEFAULT_COMPACTION_SLEEP: Duration = Duration::from_millis(10);
-/// Default interval of progress notifications.
 const DEFAULT_PROGRESS_INTERVAL: Duration = Duration::from_secs(600);
 /// Minimum interval of progress notifications, so that they do not crowd out events.
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
-/// Default threshold of slow unary requests.
-const DEFAULT_WARNING_UNARY: Duration = Duration::from_millis(300);
+const DEFAULT_SLOW_REQUEST_THRESHOLD: Duration = Duration::from_millis(300);
 /// Shortest interval of the server's pings, as in Go's gRPC.
 const KEEPALIVE_INTERVAL_MIN: Duration = Duration::from_secs(1);
-/// More threads than cores only cost memory.
+/// The cap on `--client-threads`. Excess threads only waste memory.
 const CLIENT_THREADS_MAX: usize = 256;
 
 fn positive(number: u64) -> Option<u64> {
@@ -259,7 +255,7 @@ fn compaction_batch_limit(revisions: i64) -> usize {
     }
 }
 
-/// Each client thread generates more than a core's worth of consensus and storage work, so the default is one per two cores.
+/// Defaults to half the cores, because each client thread causes over a core's worth of Raft and storage work.
 fn client_threads(threads: usize) -> usize {
     match threads {
         0 => std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2)),
@@ -280,7 +276,7 @@ macro_rules! typed {
 macro_rules! options {
     ($($(_)? $($field:ident: $type:ty $([$rule:expr])?)? = $option:expr;)*) => {
         /// All options, in `--help` order.
-        pub static OPTIONS: &[OptionSpec] = &[$($option$(.read_as(stringify!($field)))?),*];
+        pub static OPTIONS: &[OptionSpec] = &[$($option$(.with_field(stringify!($field)))?),*];
 
         /// The option values, with special zero and empty values resolved.
         #[allow(missing_docs)]
@@ -323,9 +319,9 @@ options! {
     listen_client_http_urls: Vec<ListenUrl> = O::new(G::Member, "listen-client-http-urls", K::Urls, "", "URLs to listen on for HTTP only; --listen-client-urls then serves only gRPC.")
         .empty("HTTP is served on --listen-client-urls");
     _ = O::new(G::Member, "max-snapshots", K::Unsigned, "5", "Snapshot files to keep.")
-        .ignored("there are no snapshot files beside the store");
-    _ = O::new(G::Member, "max-wals", K::Unsigned, "5", "Log files to keep.")
-        .ignored("the log keeps what --snapshot-catchup-entries asks for and recycles the rest");
+        .ignored("old snapshot files are not retained");
+    _ = O::new(G::Member, "max-wals", K::Unsigned, "5", "WAL files to keep.")
+        .ignored("Raft log retention is controlled by --snapshot-catchup-entries");
     memory_mlock: bool = O::new(G::Member, "memory-mlock", K::Boolean, "false", "Keep the process's memory from being swapped out; needs `ulimit -l unlimited` or CAP_IPC_LOCK.");
     quota_backend_bytes: Option<u64> [quota] = O::new(G::Member, "quota-backend-bytes", K::Signed, "0", "Store size above which writes are rejected until space is freed.")
         .unit("bytes")
@@ -342,7 +338,7 @@ options! {
         .empty("0 = 5 min");
     grpc_keepalive_interval: Option<Duration> [keepalive_interval] = O::new(G::Member, "grpc-keepalive-interval", K::Duration, "2h0m0s", "Interval at which the server pings idle clients. Less than 1s counts as 1s.")
         .empty("0 = never");
-    grpc_keepalive_timeout: Option<Duration> = O::new(G::Member, "grpc-keepalive-timeout", K::Duration, "20s", "Timeout for such a ping, after which the connection is closed.")
+    grpc_keepalive_timeout: Option<Duration> = O::new(G::Member, "grpc-keepalive-timeout", K::Duration, "20s", "Timeout for a keepalive ping, after which the connection is closed.")
         .empty("0 = never");
     socket_reuse_port: bool = O::new(G::Member, "socket-reuse-port", K::Boolean, "false", "Set SO_REUSEPORT on listeners.")
         .in_file("socket-options.reuse-port");
@@ -373,7 +369,7 @@ options! {
         .in_file("discovery-config.client.request-timeout");
     discovery_keepalive_time: Duration = O::new(G::Clustering, "discovery-keepalive-time", K::Duration, "2s", "Interval of pings to the discovery service. Less than 10s counts as 10s: members disconnect clients that ping faster.")
         .in_file("discovery-config.client.keepalive-time");
-    discovery_keepalive_timeout: Duration = O::new(G::Clustering, "discovery-keepalive-timeout", K::Duration, "6s", "Timeout for the response to such a ping.")
+    discovery_keepalive_timeout: Duration = O::new(G::Clustering, "discovery-keepalive-timeout", K::Duration, "6s", "Timeout for a ping to the discovery service.")
         .in_file("discovery-config.client.keepalive-timeout");
     discovery_insecure_transport: bool = O::new(G::Clustering, "discovery-insecure-transport", K::Boolean, "true", "Connect to the discovery service without TLS.")
         .in_file("discovery-config.client.secure.insecure-transport");
@@ -381,7 +377,7 @@ options! {
         .in_file("discovery-config.client.secure.insecure-skip-tls-verify");
     discovery_cert: Option<PathBuf> = O::new(G::Clustering, "discovery-cert", K::Text, "", "Client certificate for the discovery service.")
         .in_file("discovery-config.client.secure.cert");
-    discovery_key: Option<PathBuf> = O::new(G::Clustering, "discovery-key", K::Text, "", "Private key of that certificate.")
+    discovery_key: Option<PathBuf> = O::new(G::Clustering, "discovery-key", K::Text, "", "Private key of --discovery-cert.")
         .in_file("discovery-config.client.secure.key");
     discovery_cacert: Option<PathBuf> = O::new(G::Clustering, "discovery-cacert", K::Text, "", "CA bundle for verifying the discovery service.")
         .in_file("discovery-config.client.secure.cacert");
@@ -393,7 +389,7 @@ options! {
         .ignored("only 'exit' exists, as in etcd");
     _ = O::new(G::Clustering, "discovery-proxy", K::Text, "", "HTTP proxy in front of the v2 discovery service.").unsupported("v2 discovery");
     discovery_srv: Option<String> = O::new(G::Clustering, "discovery-srv", K::Text, "", "DNS domain whose SRV records list the members.");
-    discovery_srv_name: String = O::new(G::Clustering, "discovery-srv-name", K::Text, "", "Service name of those SRV records.");
+    discovery_srv_name: String = O::new(G::Clustering, "discovery-srv-name", K::Text, "", "Suffix of the service name that --discovery-srv queries.");
     strict_reconfig_check: bool = O::new(G::Clustering, "strict-reconfig-check", K::Boolean, "true", "Reject membership changes that would cause a loss of quorum.");
     pre_vote: bool = O::new(G::Clustering, "pre-vote", K::Boolean, "true", "Use Raft pre-vote, so that a partitioned member does not disrupt the leader when it rejoins.");
     auto_compaction_retention: String = O::new(G::Clustering, "auto-compaction-retention", K::Text, "0", "History that automatic compaction retains: a duration, or with mode 'revision' a number of revisions.")
@@ -403,20 +399,20 @@ options! {
         .ignored("there is no v2 store");
     // Security
     cert_file: Option<PathBuf> = O::new(G::Security, "cert-file", K::Text, "", "Server certificate for client connections.").in_file("client-transport-security.cert-file");
-    key_file: Option<PathBuf> = O::new(G::Security, "key-file", K::Text, "", "Private key of that certificate.").in_file("client-transport-security.key-file");
+    key_file: Option<PathBuf> = O::new(G::Security, "key-file", K::Text, "", "Private key of --cert-file.").in_file("client-transport-security.key-file");
     client_cert_auth: bool = O::new(G::Security, "client-cert-auth", K::Boolean, "false", "Require client certificates.").in_file("client-transport-security.client-cert-auth");
     client_cert_file: Option<PathBuf> = O::new(G::Security, "client-cert-file", K::Text, "", "Client certificate for the member's calls to its own API.").in_file("client-transport-security.client-cert-file");
-    client_key_file: Option<PathBuf> = O::new(G::Security, "client-key-file", K::Text, "", "Private key of that certificate.").in_file("client-transport-security.client-key-file");
+    client_key_file: Option<PathBuf> = O::new(G::Security, "client-key-file", K::Text, "", "Private key of --client-cert-file.").in_file("client-transport-security.client-key-file");
     client_crl_file: Option<PathBuf> = O::new(G::Security, "client-crl-file", K::Text, "", "Revocation list for client certificates.").in_file("client-transport-security.crl-file");
     client_cert_allowed_hostname: Vec<String> = O::new(G::Security, "client-cert-allowed-hostname", K::List, "", "Allowed host names in client certificates.").in_file("client-transport-security.allowed-hostname");
-    client_cert_allowed_cn: Vec<String> = O::new(G::Security, "client-cert-allowed-cn", K::List, "", "Allowed common names in client certificates. etcd only supports this in the file.").in_file("client-transport-security.allowed-cn");
+    client_cert_allowed_cn: Vec<String> = O::new(G::Security, "client-cert-allowed-cn", K::List, "", "Allowed common names in client certificates. etcd only supports this in the configuration file.").in_file("client-transport-security.allowed-cn");
     trusted_ca_file: Option<PathBuf> = O::new(G::Security, "trusted-ca-file", K::Text, "", "CA bundle for verifying client certificates.").in_file("client-transport-security.trusted-ca-file");
     auto_tls: bool = O::new(G::Security, "auto-tls", K::Boolean, "false", "Use self-signed certificates for client TLS.").in_file("client-transport-security.auto-tls");
     peer_cert_file: Option<PathBuf> = O::new(G::Security, "peer-cert-file", K::Text, "", "Server certificate for peer connections.").in_file("peer-transport-security.cert-file");
-    peer_key_file: Option<PathBuf> = O::new(G::Security, "peer-key-file", K::Text, "", "Private key of that certificate.").in_file("peer-transport-security.key-file");
+    peer_key_file: Option<PathBuf> = O::new(G::Security, "peer-key-file", K::Text, "", "Private key of --peer-cert-file.").in_file("peer-transport-security.key-file");
     peer_client_cert_auth: bool = O::new(G::Security, "peer-client-cert-auth", K::Boolean, "false", "Require certificates from peers.").in_file("peer-transport-security.client-cert-auth");
     peer_client_cert_file: Option<PathBuf> = O::new(G::Security, "peer-client-cert-file", K::Text, "", "Client certificate for calls to the other members.").in_file("peer-transport-security.client-cert-file");
-    peer_client_key_file: Option<PathBuf> = O::new(G::Security, "peer-client-key-file", K::Text, "", "Private key of that certificate.").in_file("peer-transport-security.client-key-file");
+    peer_client_key_file: Option<PathBuf> = O::new(G::Security, "peer-client-key-file", K::Text, "", "Private key of --peer-client-cert-file.").in_file("peer-transport-security.client-key-file");
     peer_trusted_ca_file: Option<PathBuf> = O::new(G::Security, "peer-trusted-ca-file", K::Text, "", "CA bundle for verifying peer certificates.").in_file("peer-transport-security.trusted-ca-file");
     peer_cert_allowed_cn: Vec<String> = O::new(G::Security, "peer-cert-allowed-cn", K::List, "", "Allowed common names in peer certificates.").in_file("peer-transport-security.allowed-cn");
     peer_cert_allowed_hostname: Vec<String> = O::new(G::Security, "peer-cert-allowed-hostname", K::List, "", "Allowed host names in peer certificates.").in_file("peer-transport-security.allowed-hostname");
@@ -427,28 +423,28 @@ options! {
     cipher_suites: Vec<String> = O::new(G::Security, "cipher-suites", K::List, "", "TLS cipher suites.");
     tls_min_version: String = O::new(G::Security, "tls-min-version", K::Text, "TLS1.2", "Minimum TLS version: TLS1.2 or TLS1.3.");
     tls_max_version: String = O::new(G::Security, "tls-max-version", K::Text, "", "Maximum TLS version: TLS1.2 or TLS1.3.").empty("the newest");
-    cors: Vec<String> = O::new(G::Security, "cors", K::UrlsOrStar, "*", "Allowed origins for CORS.")
+    cors: Vec<String> = O::new(G::Security, "cors", K::UrlsOrWildcard, "*", "Allowed origins for CORS.")
         .empty("every origin");
     host_whitelist: Vec<String> = O::new(G::Security, "host-whitelist", K::Set, "*", "Allowed Host headers in HTTP requests without TLS.")
         .empty("every host");
     // Auth
     auth_token: String = O::new(G::Auth, "auth-token", K::Text, "simple", "Token type: 'simple', or 'jwt,sign-method=…,pub-key=…,priv-key=…,ttl=…'.");
-    bcrypt_cost: u64 = O::new(G::Auth, "bcrypt-cost", K::Unsigned, "10", "Cost of password hashes, 4 to 31; each step doubles their time.");
+    bcrypt_cost: u64 = O::new(G::Auth, "bcrypt-cost", K::Unsigned, "10", "The bcrypt cost for passwords, 4 to 31; each increment doubles the hashing time.");
     auth_token_ttl: Duration [Duration::from_secs] = O::new(G::Auth, "auth-token-ttl", K::Unsigned, "300", "TTL of a simple token after its last use.").unit("s").empty("0 = 300");
     // Monitoring
     enable_pprof: bool = O::new(G::Monitoring, "enable-pprof", K::Boolean, "false", "Serve CPU and heap profiles under /debug/pprof/.");
     extensive_metrics: bool [|metrics: String| metrics == "extensive"] = O::new(G::Monitoring, "metrics", K::Text, "basic", "'basic', or 'extensive' for histograms of gRPC calls.");
     listen_metrics_urls: Vec<ListenUrl> = O::new(G::Monitoring, "listen-metrics-urls", K::Urls, "", "Additional URLs to listen on for health and metrics only.")
-        .empty("they are served with the other HTTP endpoints only");
+        .empty("no dedicated listener");
     // Logging
-    logger: String = O::new(G::Logging, "logger", K::Text, "zap", "Only 'zap': structured lines.");
+    logger: String = O::new(G::Logging, "logger", K::Text, "zap", "Only 'zap' (structured logging) is supported.");
     log_outputs: Vec<String> = O::new(G::Logging, "log-outputs", K::Set, "default", "Where to log: 'default', 'stderr', 'stdout' or paths of files.");
     log_level: String = O::new(G::Logging, "log-level", K::Text, "info", "debug, info, warn, error, panic or fatal.");
     log_format: String = O::new(G::Logging, "log-format", K::Text, "json", "json or console.");
     enable_log_rotation: bool = O::new(G::Logging, "enable-log-rotation", K::Boolean, "false", "Rotate the log file: --log-outputs must name exactly one file.");
     log_rotation_config_json: String = O::new(G::Logging, "log-rotation-config-json", K::Text, "{\"maxsize\": 100, \"maxage\": 0, \"maxbackups\": 0, \"localtime\": false, \"compress\": false}", "Rotation settings: file size in megabytes, days and number of old files to keep, and whether to compress them.")
-        .empty("0: 100 megabytes, forever, all");
-    warning_unary_request_duration: Duration [|time: Option<Duration>| time.unwrap_or(DEFAULT_WARNING_UNARY)] = O::new(G::Logging, "warning-unary-request-duration", K::Duration, "300ms", "Unary requests that take longer are logged.");
+        .empty("100 megabytes per file, and old files are never deleted");
+    warning_unary_request_duration: Duration [|time: Option<Duration>| time.unwrap_or(DEFAULT_SLOW_REQUEST_THRESHOLD)] = O::new(G::Logging, "warning-unary-request-duration", K::Duration, "300ms", "Unary requests that take longer are logged.");
     // Tracing
     enable_distributed_tracing: bool = O::new(G::Tracing, "enable-distributed-tracing", K::Boolean, "false", "Send traces of requests to an OpenTelemetry collector.");
     distributed_tracing_address: String = O::new(G::Tracing, "distributed-tracing-address", K::Text, "localhost:4317", "Address of the collector.");
@@ -478,17 +474,17 @@ options! {
     enable_http_api: bool = O::new(G::MetaStore, "enable-http-api", K::Boolean, "true", "Serve the plain HTTP API under /kv/.");
     enable_ui: bool = O::new(G::MetaStore, "enable-ui", K::Boolean, "true", "Serve the web UI under /ui/. It needs the JSON gateway, --enable-grpc-gateway.");
     ui_read_only: bool = O::new(G::MetaStore, "ui-read-only", K::Boolean, "false", "Remove all write actions from the web UI under /ui/. Does not restrict the API.");
-    enable_early_watch_progress: bool = O::new(G::MetaStore, "enable-early-watch-progress", K::Boolean, "true", "Send the current revision to a client's watches right after it has read a key above the watched ones, or its transaction on a watched key has failed. This makes consistent reads and conflicting updates of a kube-apiserver up to 100 ms faster.");
+    enable_early_watch_progress: bool = O::new(G::MetaStore, "enable-early-watch-progress", K::Boolean, "true", "Send the current revision to a client's watches right after it has read a prefix of the watched keys, or its transaction on a watched key has failed. This makes consistent reads and conflicting updates of a kube-apiserver up to 100 ms faster.");
     client_threads: usize [client_threads] = O::new(G::MetaStore, "client-threads", K::Unsigned, "0", "Threads that serve clients.").unit("threads").empty("0 = one per two CPUs");
     client_max_watches: u64 = O::new(G::MetaStore, "client-max-watches", K::Unsigned, "0", "Maximum watches per client. A client is a user, or an address if there is no user.")
         .unit("watches").empty("0 = no limit");
-    client_max_streams: u64 = O::new(G::MetaStore, "client-max-streams", K::Unsigned, "0", "Maximum open streams per client: watches, keep-alives, snapshots, observations.")
+    client_max_streams: u64 = O::new(G::MetaStore, "client-max-streams", K::Unsigned, "0", "Maximum open streams per client: watches, keep-alives, snapshots, election observers.")
         .unit("streams").empty("0 = no limit");
-    client_max_inflight_bytes: u64 = O::new(G::MetaStore, "client-max-inflight-bytes", K::Unsigned, "0", "Maximum bytes of in-flight requests and unread responses per client; a single request always passes.")
+    client_max_inflight_bytes: u64 = O::new(G::MetaStore, "client-max-inflight-bytes", K::Unsigned, "0", "Maximum bytes of in-flight requests and unread responses per client; a single request is always admitted.")
         .unit("bytes").empty("0 = no limit");
-    max_list_bytes: u64 = O::new(G::MetaStore, "max-list-bytes", K::Unsigned, "0", "Total memory for large lists; should be several times --client-max-inflight-bytes. Additional lists wait for free memory until their request times out.")
+    max_list_bytes: u64 = O::new(G::MetaStore, "max-list-bytes", K::Unsigned, "0", "Total memory for large range responses (lists); should be several times --client-max-inflight-bytes. Additional lists wait for free memory until their request times out.")
         .unit("bytes").empty("0 = no limit");
-    memory_budget_bytes: u64 = O::new(G::MetaStore, "memory-budget-bytes", K::Unsigned, "0", "Memory that the member may use. Its caches and watch buffers take up to about half of it. The data of the engine `memory` and large requests are not limited by it.")
+    memory_budget_bytes: u64 = O::new(G::MetaStore, "memory-budget-bytes", K::Unsigned, "0", "Memory budget of the member. Caches and watch buffers use up to about half of it. The budget does not limit large requests or the `memory` engine's data.")
         .unit("bytes").empty("0 = the limit of the cgroup, or 512 MiB without one");
     scrub_interval: Option<Duration> = O::new(G::MetaStore, "scrub-interval", K::Duration, "24h0m0s", "Interval between scrubs, which read the store, the snapshot and the log to find corruption.")
         .empty("0 = only with `metastorectl scrub`");
@@ -560,7 +556,7 @@ mod tests {
     }
 
     #[test]
-    fn names_and_places_in_the_file_are_unique() {
+    fn names_and_file_keys_are_unique() {
         let names: BTreeSet<_> = OPTIONS.iter().map(|option| option.name).collect();
         assert_eq!(names.len(), OPTIONS.len());
         let paths: BTreeSet<_> = OPTIONS.iter().map(OptionSpec::file_path).collect();

@@ -29,7 +29,7 @@ pub enum Target {
 }
 
 impl Target {
-    /// Resolves a name, including older spellings.
+    /// Resolves a name, including deprecated names.
     #[must_use]
     pub fn find(name: &str) -> Option<Self> {
         FLAGS_THAT_BECAME_GATES
@@ -53,13 +53,12 @@ impl Settings {
     /// Sets a value from its text on the command line or in the environment.
     ///
     /// # Errors
-    ///
-    /// With the text of Go's flag package, if the value is invalid for the option.
+    /// A [`ValueError`] if the value is invalid for the option. Report it as a usage error.
     pub fn set_text(&mut self, target: Target, text: &str) -> Result<(), ValueError> {
         match target {
             Target::Option(option) => {
                 let keeps_default =
-                    text.is_empty() && matches!(option.kind, Kind::Urls | Kind::UrlsOrStar);
+                    text.is_empty() && matches!(option.kind, Kind::Urls | Kind::UrlsOrWildcard);
                 let value = if keeps_default {
                     option.default_value()
                 } else if text.is_empty() && option.name == "log-outputs" {
@@ -93,7 +92,7 @@ impl Settings {
         self.set.insert(option.name, value);
     }
 
-    /// True if the command line, the environment or the file set it.
+    /// True if the command line, the environment or the configuration file set this option.
     #[must_use]
     pub fn is_set(&self, name: &'static str) -> bool {
         self.set.contains_key(name)

@@ -16,14 +16,14 @@ fn parse_as(
     )
 }
 
-fn start(arguments: &[&str], environment: &[(&str, &str)]) -> (Config, Vec<Notice>) {
+fn parse_ok(arguments: &[&str], environment: &[(&str, &str)]) -> (Config, Vec<Notice>) {
     match parse_as("metastore", arguments, environment) {
         Ok(Parsed::Start { config, notices }) => (*config, notices),
         other => panic!("{arguments:?} should start: {other:?}"),
     }
 }
 
-fn rejected(arguments: &[&str], environment: &[(&str, &str)]) -> ConfigError {
+fn parse_err(arguments: &[&str], environment: &[(&str, &str)]) -> ConfigError {
     match parse_as("metastore", arguments, environment) {
         Err(error) => error,
         Ok(parsed) => panic!("{arguments:?} should be rejected: {parsed:?}"),
@@ -40,19 +40,19 @@ fn from_file(text: &str) -> Result<Parsed, ConfigError> {
 #[test]
 fn passwords_in_the_environment_are_not_logged() {
     let variables = [("ETCD_DISCOVERY_PASSWORD", "hunter2"), ("ETCD_DISCOVERY_USER", "a:hunter2")];
-    assert!(!format!("{:?}", start(&[], &variables).1).contains("hunter2"));
+    assert!(!format!("{:?}", parse_ok(&[], &variables).1).contains("hunter2"));
 }
 
 #[test]
 fn feature_gates_accumulate() {
     let flags = ["--experimental-initial-corrupt-check", "--feature-gates=LeaseCheckpoint=true"];
     let gates = ("feature-gates", "InitialCorruptCheck=true,LeaseCheckpoint=true".to_owned());
-    assert!(start(&flags, &[]).0.effective().contains(&gates));
+    assert!(parse_ok(&flags, &[]).0.effective().contains(&gates));
 }
 
 #[test]
-fn the_defaults_are_those_of_etcd() {
-    let (config, _) = start(&[], &[]);
+fn defaults_match_etcd() {
+    let (config, _) = parse_ok(&[], &[]);
     assert_eq!(config.name, "default");
     assert_eq!(config.data_dir.to_str(), Some("default.metastore"));
     assert_eq!(join(&config.listen_client_urls), "http://localhost:2379");
@@ -94,26 +94,26 @@ fn the_default_directory_depends_on_member_and_binary_name() {
 
 #[test]
 fn zero_values_are_interpreted_as_in_etcd() {
-    let (config, _) = start(&["--quota-backend-bytes=-1", "--grpc-keepalive-interval=0"], &[]);
+    let (config, _) = parse_ok(&["--quota-backend-bytes=-1", "--grpc-keepalive-interval=0"], &[]);
     assert_eq!(config.quota_backend_bytes, None);
     assert_eq!(config.grpc_keepalive_interval, None);
-    let (config, _) = start(&["--watch-progress-notify-interval=1ms"], &[]);
+    let (config, _) = parse_ok(&["--watch-progress-notify-interval=1ms"], &[]);
     assert_eq!(config.watch_progress_notify_interval, Duration::from_millis(100));
 }
 
 #[test]
 fn usage_errors_exit_with_two_and_others_with_one() {
-    let error = rejected(&["--nmae=a"], &[]);
+    let error = parse_err(&["--nmae=a"], &[]);
     assert_eq!(error.exit_code(), 2);
     assert!(
         error.to_string().starts_with(
             "flag provided but not defined: -nmae\nHint: did you mean --name?\nUsage:"
         )
     );
-    let error = rejected(&["serve"], &[]);
+    let error = parse_err(&["serve"], &[]);
     assert_eq!(error.exit_code(), 1);
     assert_eq!(error.to_string(), "\"serve\" is not a valid flag");
-    assert_eq!(rejected(&["--name", "a"], &[("ETCD_NAME", "b")]).exit_code(), 1);
+    assert_eq!(parse_err(&["--name", "a"], &[("ETCD_NAME", "b")]).exit_code(), 1);
 }
 
 #[test]
@@ -121,7 +121,7 @@ fn help_and_version_are_printed() {
     let Ok(Parsed::Print { stdout, .. }) = parse_as("metastore", &["--help"], &[]) else {
         panic!("--help prints")
     };
-    // envtest looks for this flag before it passes it.
+    // envtest only passes this flag if `--help` lists it.
     assert!(stdout.contains("--unsafe-no-fsync"));
     assert!(stdout.contains("--engine 'rocksdb'"));
     let Ok(Parsed::Print { stdout, .. }) = parse_as("metastore", &["--version"], &[]) else {
@@ -139,7 +139,7 @@ fn help_and_version_are_printed() {
 }
 
 #[test]
-fn help_names_every_flag_once() {
+fn help_lists_every_flag_once() {
     let help = help_text();
     for option in OPTIONS.iter().filter(|option| !is_legacy(option)) {
         let line = format!("  --{} '", option.name);
@@ -148,8 +148,8 @@ fn help_names_every_flag_once() {
 }
 
 #[test]
-fn the_environment_sets_what_flags_do_not() {
-    let (config, notices) = start(
+fn environment_variables_set_options() {
+    let (config, notices) = parse_ok(
         &["--heartbeat-interval=50"],
         &[
             ("ETCD_NAME", "a"),
@@ -178,16 +178,16 @@ fn the_environment_sets_what_flags_do_not() {
 }
 
 #[test]
-fn the_environment_must_not_contradict_the_flags() {
-    let error = rejected(&["--name=a"], &[("ETCD_NAME", "a")]);
+fn conflicting_or_invalid_variables_are_rejected() {
+    let error = parse_err(&["--name=a"], &[("ETCD_NAME", "a")]);
     assert_eq!(error, ConfigError::Conflict { variable: "ETCD_NAME".to_owned() });
     assert!(error.to_string().contains(
         "conflicting environment variable is shadowed by corresponding command-line flag"
     ));
-    let error = rejected(&[], &[("ETCD_ELECTION_TIMEOUT", "soon")]);
+    let error = parse_err(&[], &[("ETCD_ELECTION_TIMEOUT", "soon")]);
     assert_eq!(error.to_string(), "invalid value \"soon\" for ETCD_ELECTION_TIMEOUT: parse error");
     // An empty variable counts as unset.
-    start(&["--name=a"], &[("ETCD_NAME", "")]);
+    parse_ok(&["--name=a"], &[("ETCD_NAME", "")]);
 }
 
 #[test]
@@ -200,17 +200,16 @@ fn the_file_replaces_flags_and_environment() {
         (&["--config-file", path, "--name=flag"][..], &[("ETCD_NAME", "environment")][..]),
         (&["--name=flag"], &[("ETCD_CONFIG_FILE", path), ("ETCD_PRE_VOTE", "false")]),
     ] {
-        let (config, _) = start(arguments, environment);
+        let (config, _) = parse_ok(arguments, environment);
         assert_eq!(config.name, "file");
         assert!(config.pre_vote);
     }
-    let error = rejected(&["--config-file=/no/such/file"], &[]);
+    let error = parse_err(&["--config-file=/no/such/file"], &[]);
     assert_eq!(error.to_string(), "open /no/such/file: no such file or directory");
 }
 
 #[test]
-fn a_file_with_every_key_of_the_etcd_sample_starts_the_server() {
-    // The keys and values of etcd's own sample file.
+fn etcd_sample_config_is_accepted() {
     let text = "
 name: 'default'
 data-dir:
@@ -277,7 +276,7 @@ tls-max-version: 'TLS1.3'
 }
 
 #[test]
-fn invalid_settings_are_rejected_with_etcd_texts() {
+fn invalid_settings_are_rejected_with_etcd_messages() {
     for (arguments, text) in [
         (
             &["--listen-client-urls=http://127.0.0.1:2379"][..],
@@ -347,7 +346,7 @@ fn invalid_settings_are_rejected_with_etcd_texts() {
         ),
         (&["--cipher-suites=a"], "unexpected TLS cipher suite \"a\""),
     ] {
-        let error = rejected(arguments, &[]);
+        let error = parse_err(arguments, &[]);
         assert_eq!(error.to_string(), text, "{arguments:?}");
         assert_eq!(error.exit_code(), 1);
     }
@@ -356,17 +355,17 @@ fn invalid_settings_are_rejected_with_etcd_texts() {
 #[test]
 fn unsupported_options_are_rejected_clearly() {
     assert_eq!(
-        rejected(&["--discovery=http://127.0.0.1:1"], &[]).to_string(),
+        parse_err(&["--discovery=http://127.0.0.1:1"], &[]).to_string(),
         "--discovery is not supported yet: v2 discovery (docs/limitations.md)"
     );
     // Default values are accepted.
-    start(&["--auto-tls=false", "--auth-token=simple", "--cert-file="], &[]);
+    parse_ok(&["--auto-tls=false", "--auth-token=simple", "--cert-file="], &[]);
     assert!(parse_as("metastore", &["gateway", "start"], &[]).is_err());
 }
 
 #[test]
-fn the_flags_of_kubeadm_start_the_server() {
-    let (config, _) = start(
+fn kubeadm_flags_are_accepted() {
+    let (config, _) = parse_ok(
         &[
             "--name=node",
             "--data-dir=/var/lib/etcd",
@@ -402,10 +401,10 @@ fn the_flags_of_kubeadm_start_the_server() {
 
 #[test]
 fn the_initial_cluster_is_derived_from_the_name_unless_given() {
-    let (config, _) = start(&["--name=a"], &[]);
+    let (config, _) = parse_ok(&["--name=a"], &[]);
     assert_eq!(config.initial_cluster_text, "a=http://localhost:2380");
     config.initial_cluster().expect("valid");
-    let (config, _) = start(
+    let (config, _) = parse_ok(
         &["--name=a", "--initial-advertise-peer-urls=http://127.0.0.1:1,http://127.0.0.1:2"],
         &[],
     );
@@ -440,12 +439,12 @@ fn the_initial_cluster_must_list_the_advertised_peer_urls() {
             "error setting up initial cluster: URL scheme must be http, https, unix, or unixs: ",
         ),
     ] {
-        let (config, _) = start(arguments, &[]);
+        let (config, _) = parse_ok(arguments, &[]);
         let error = config.initial_cluster().expect_err(text);
         assert_eq!(error.to_string(), text, "{arguments:?}");
     }
     // A joining member's URLs are already registered, so only its name is checked.
-    let (config, _) = start(
+    let (config, _) = parse_ok(
         &["--name=a", "--initial-cluster=a=http://127.0.0.1:1", "--initial-cluster-state=existing"],
         &[],
     );
@@ -454,8 +453,8 @@ fn the_initial_cluster_must_list_the_advertised_peer_urls() {
 }
 
 #[test]
-fn the_dump_names_every_option_and_resolves_defaults() {
-    let (config, _) = start(&["--name=a"], &[]);
+fn effective_config_resolves_defaults_and_omits_passwords() {
+    let (config, _) = parse_ok(&["--name=a"], &[]);
     let effective: std::collections::BTreeMap<_, _> = config.effective().into_iter().collect();
     assert_eq!(effective["data-dir"], "a.metastore");
     assert_eq!(effective["initial-cluster"], "a=http://localhost:2380");
@@ -472,7 +471,7 @@ fn every_flag_of_etcd_is_known() {
     for flag in flags.split(' ') {
         assert!(OPTIONS.iter().any(|option| option.name == flag), "--{flag}");
     }
-    // The spellings of 3.5 that 3.6 still had.
+    // Deprecated flag names from etcd 3.5.
     for flag in [
         "experimental-initial-corrupt-check",
         "experimental-corrupt-check-time",
@@ -503,7 +502,6 @@ fn every_flag_of_etcd_is_known() {
     }
 }
 
-/// Any command line and environment yields a configuration or an error message.
 #[test]
 fn mutated_command_lines_do_not_panic() {
     let corpus: [&[u8]; 5] = [
@@ -536,7 +534,6 @@ fn mutated_command_lines_do_not_panic() {
     metastore_mutations::mutated(&corpus, &words, fuzzing::command_line);
 }
 
-/// Any configuration file yields a configuration or an error.
 #[test]
 fn mutated_files_do_not_panic() {
     let corpus: [&[u8]; 4] = [
@@ -570,16 +567,16 @@ fn mutated_files_do_not_panic() {
 
 #[test]
 fn an_unknown_v2_deprecation_stage_is_rejected() {
-    let error = rejected(&["--v2-deprecation=not-yet"], &[]).to_string();
+    let error = parse_err(&["--v2-deprecation=not-yet"], &[]).to_string();
     let expected = r#"invalid value "not-yet" for flag -v2-deprecation: invalid value "not-yet""#;
     assert_eq!(error.lines().next(), Some(expected));
 }
 
 #[test]
-fn the_local_address_for_peers_is_the_first_advertised_one_that_is_not_loopback() {
+fn peer_source_address_is_first_non_loopback_advertised_ip() {
     let urls = "--initial-advertise-peer-urls=http://0.0.0.0:1,http://127.0.0.1:1,http://192.0.2.7:1,http://a:1";
     let gate = "--feature-gates=SetMemberLocalAddr=true";
-    assert_eq!(start(&[urls, gate], &[]).0.peer_local_address(), Some([192, 0, 2, 7].into()));
-    assert_eq!(start(&[urls], &[]).0.peer_local_address(), None);
-    assert_eq!(start(&[gate], &[]).0.peer_local_address(), None);
+    assert_eq!(parse_ok(&[urls, gate], &[]).0.peer_local_address(), Some([192, 0, 2, 7].into()));
+    assert_eq!(parse_ok(&[urls], &[]).0.peer_local_address(), None);
+    assert_eq!(parse_ok(&[gate], &[]).0.peer_local_address(), None);
 }

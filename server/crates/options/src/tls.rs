@@ -4,8 +4,7 @@ use metastore_network::tls::{TlsSettings, TlsVersion};
 
 use super::options::Options;
 
-/// TLS with clients.
-pub(super) fn of_clients(options: &Options) -> TlsSettings {
+pub(super) fn client_settings(options: &Options) -> TlsSettings {
     TlsSettings {
         cert_file: options.cert_file.clone(),
         key_file: options.key_file.clone(),
@@ -21,8 +20,7 @@ pub(super) fn of_clients(options: &Options) -> TlsSettings {
     }
 }
 
-/// TLS with other members.
-pub(super) fn of_peers(options: &Options) -> TlsSettings {
+pub(super) fn peer_settings(options: &Options) -> TlsSettings {
     TlsSettings {
         cert_file: options.peer_cert_file.clone(),
         key_file: options.peer_key_file.clone(),
@@ -39,8 +37,8 @@ pub(super) fn of_peers(options: &Options) -> TlsSettings {
     }
 }
 
-/// TLS for the mirror's source, or `None` if no file is given.
-pub(super) fn of_source(options: &Options) -> Option<TlsSettings> {
+/// TLS for the mirror's source, or `None` if no CA or certificate is set.
+pub(super) fn mirror_settings(options: &Options) -> Option<TlsSettings> {
     let tls = TlsSettings {
         cert_file: options.mirror_cert.clone(),
         key_file: options.mirror_key.clone(),

@@ -33,11 +33,11 @@ pub struct Config {
     pub peer_tls: TlsSettings,
     /// The cluster to mirror, if any.
     pub mirror: Option<MirrorSettings>,
-    /// Discovery through another etcd. `None`: it is off.
+    /// The v3 discovery settings, if enabled.
     pub discovery: Option<DiscoverySettings>,
     /// Automatic compaction.
     pub auto_compaction: AutoCompaction,
-    /// Distributed tracing. `None`: it is off.
+    /// The distributed tracing settings, if enabled.
     pub traces: Option<TraceOptions>,
     /// Logging.
     pub log: LogOptions,
@@ -52,10 +52,10 @@ impl Deref for Config {
     }
 }
 
-/// When the store compacts itself.
+/// The auto-compaction policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AutoCompaction {
-    /// Never.
+    /// Disabled.
     Off,
     /// Retain the history of this period.
     Periodic(Duration),
@@ -71,8 +71,8 @@ impl Config {
         log: LogOptions,
     ) -> Self {
         Self {
-            client_tls: tls::of_clients(&options),
-            peer_tls: tls::of_peers(&options),
+            client_tls: tls::client_settings(&options),
+            peer_tls: tls::peer_settings(&options),
             mirror: MirrorSettings::new(&options),
             discovery: DiscoverySettings::new(&options),
             auto_compaction,
@@ -97,7 +97,7 @@ impl Config {
         match name {
             "data-dir" => self.data_dir.display().to_string(),
             "initial-cluster" => self.initial_cluster_text.clone(),
-            // It may hold a password.
+            // The value may be `name:password`, so keep only the name.
             "discovery-user" => self
                 .discovery
                 .as_ref()
@@ -137,8 +137,8 @@ impl Config {
         self.data_dir.join("member")
     }
 
-    /// The source address of connections to other members: with the gate `SetMemberLocalAddr`, the first advertised IP address
-    /// that is neither loopback nor unspecified. `None`: the system chooses.
+    /// The source address of peer connections, or `None` to let the OS choose. With the `SetMemberLocalAddr` gate,
+    /// this is the first advertised IP address that is neither loopback nor unspecified.
     #[must_use]
     pub fn peer_local_address(&self) -> Option<IpAddr> {
         if !self.feature_gates.is_enabled("SetMemberLocalAddr") {

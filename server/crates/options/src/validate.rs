@@ -1,4 +1,4 @@
-//! Validates the whole configuration, in the same order and with the same texts as etcd.
+//! Validates the whole configuration, in the same order and with the same messages as etcd.
 
 use std::net::{IpAddr, UdpSocket};
 use std::path::Path;
@@ -14,7 +14,7 @@ use super::settings::Settings;
 use super::typed::{AutoCompaction, Config};
 use super::{ConfigError, Notice};
 
-/// etcd's text for `--listen-metrics-urls` with `https` and no certificate.
+/// etcd's error message for `--listen-metrics-urls` with `https` and no certificate.
 pub const METRICS_NEED_TLS: &str =
     "client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url";
 
@@ -29,7 +29,7 @@ const DEPRECATED: &[(&str, &str)] = &[
 
 const DEFAULT_NAME: &str = "default";
 
-/// Longest election timeout: etcd's limit.
+/// The maximum election timeout, as in etcd.
 const ELECTION_MS_MAX: u128 = 50_000;
 
 /// Heartbeats that must fit into an election timeout, so that a follower survives four lost ones.
@@ -144,7 +144,7 @@ fn resolve_advertised_urls(
     settings: &Settings,
     has_file: bool,
 ) -> Option<String> {
-    // The default would be wrong for most listeners. etcd nevertheless keeps it with a configuration file.
+    // Custom listen URLs require explicit advertise URLs. As in etcd, this is not enforced for a configuration file.
     if !has_file
         && settings.is_set("listen-client-urls")
         && !settings.is_set("advertise-client-urls")
@@ -194,7 +194,7 @@ fn default_of(name: &str) -> &'static str {
 
 /// The address of the interface that holds the default route.
 ///
-/// Connecting a UDP socket only selects a route and sends nothing. The target is reserved for documentation, so it
+/// Connecting a UDP socket only selects a route and sends nothing. The target is in TEST-NET-1 (RFC 5737), so it
 /// matches the default route.
 fn default_route_address() -> Option<IpAddr> {
     let socket = UdpSocket::bind(("0.0.0.0", 0)).ok()?;
@@ -306,7 +306,7 @@ fn check_auto_compaction(options: &Options) -> Result<AutoCompaction, ConfigErro
         text => text,
     };
     let number = text.parse::<i64>().ok().filter(|number| *number >= 0);
-    let nanoseconds = match number {
+    let retention = match number {
         Some(number) if mode == "revision" => number,
         Some(hours) => hours.saturating_mul(3_600_000_000_000),
         // etcd accepts a duration even in revision mode, and takes its nanoseconds as revisions.
@@ -316,9 +316,9 @@ fn check_auto_compaction(options: &Options) -> Result<AutoCompaction, ConfigErro
             ))
         })?,
     };
-    Ok(match u64::try_from(nanoseconds) {
+    Ok(match u64::try_from(retention) {
         Err(_) | Ok(0) => AutoCompaction::Off,
-        Ok(_) if mode == "revision" => AutoCompaction::Revision(nanoseconds),
+        Ok(_) if mode == "revision" => AutoCompaction::Revision(retention),
         Ok(nanoseconds) => AutoCompaction::Periodic(std::time::Duration::from_nanos(nanoseconds)),
     })
 }
@@ -329,14 +329,14 @@ fn check_features(
     notices: &mut Vec<Notice>,
 ) -> Result<(), ConfigError> {
     if options.enable_distributed_tracing {
-        let problem = match options.distributed_tracing_sampling_rate {
+        let reason = match options.distributed_tracing_sampling_rate {
             ..0 => Some("tracing sampling rate must be positive"),
             0..=1_000_000 => None,
             _ => Some("tracing sampling rate must be less than 1000000"),
         };
-        if let Some(problem) = problem {
+        if let Some(reason) = reason {
             return Err(ConfigError::invalid(format!(
-                "distributed tracing configurition is not valid: ({problem})"
+                "distributed tracing configurition is not valid: ({reason})"
             )));
         }
     }

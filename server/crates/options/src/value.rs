@@ -11,7 +11,7 @@ use metastore_proto::{
 
 use super::feature_gates::{FeatureGates, GateError};
 
-/// An invalid option value, with etcd's texts.
+/// An invalid option value, with the same messages as etcd.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum ValueError {
@@ -44,12 +44,12 @@ pub enum Kind {
     Unsigned32,
     /// An integer.
     Signed,
-    /// A Go duration such as `1h30m` or `300ms`; in the configuration file integer nanoseconds.
+    /// A Go duration such as `1h30m` or `300ms`. The configuration file uses integer nanoseconds instead.
     Duration,
     /// A comma-separated list of URLs. Empty keeps the default.
     Urls,
     /// A comma-separated list of URLs, or `*`. Empty keeps the default.
-    UrlsOrStar,
+    UrlsOrWildcard,
     /// A comma-separated set.
     Set,
     /// A comma-separated list.
@@ -65,7 +65,7 @@ pub enum Kind {
 impl Kind {
     /// Whether the flag may be given without a value.
     #[must_use]
-    pub const fn is_bare(self) -> bool {
+    pub const fn is_switch(self) -> bool {
         matches!(self, Self::Boolean | Self::Legacy)
     }
 
@@ -79,7 +79,7 @@ impl Kind {
             Self::Signed => "integer".to_owned(),
             Self::Duration => "duration".to_owned(),
             Self::Urls => "URLs".to_owned(),
-            Self::UrlsOrStar => "URLs or `*`".to_owned(),
+            Self::UrlsOrWildcard => "URLs or `*`".to_owned(),
             Self::Set | Self::List => "comma-separated list".to_owned(),
             Self::Choice(words) => {
                 words.iter().map(|word| format!("`{word}`")).collect::<Vec<_>>().join(" or ")
@@ -89,7 +89,7 @@ impl Kind {
         }
     }
 
-    /// The name of Go's type, for the error texts of the configuration file.
+    /// The Go type name that etcd prints in configuration file errors.
     #[must_use]
     pub const fn go_type(self) -> &'static str {
         match self {
@@ -106,14 +106,13 @@ impl Kind {
     /// Parses a value from the command line or the environment.
     ///
     /// # Errors
-    ///
-    /// The text that Go's flag package appends to `invalid value "…" for flag -name: `.
+    /// A [`ValueError`]. Append it to `invalid value "…" for flag -name: `, as Go's flag package does.
     pub fn parse(self, text: &str) -> Result<Value, ValueError> {
         Ok(match self {
             Self::Boolean => Value::Boolean(parse_boolean(text)?),
             Self::Text => Value::Text(text.to_owned()),
             Self::Unsigned => Value::Unsigned(parse_unsigned(text)?),
-            // etcd's type for this kind passes the Go parser's error through.
+            // For uint32 flags, etcd reports the raw `strconv.ParseUint` error.
             Self::Unsigned32 => match parse_unsigned(text) {
                 Ok(number) if number <= u64::from(u32::MAX) => Value::Unsigned(number),
                 Err(ParseError::Syntax) => return Err(ValueError::Syntax32(text.to_owned())),
@@ -122,8 +121,8 @@ impl Kind {
             Self::Signed => Value::Signed(parse_signed(text)?),
             Self::Duration => Value::Duration(parse_duration(text)?),
             Self::Urls => Value::Urls(ListenUrl::parse_list(text)?),
-            Self::UrlsOrStar if text == "*" => Value::List(vec![text.to_owned()]),
-            Self::UrlsOrStar => {
+            Self::UrlsOrWildcard if text == "*" => Value::List(vec![text.to_owned()]),
+            Self::UrlsOrWildcard => {
                 Value::List(ListenUrl::parse_list(text)?.iter().map(ToString::to_string).collect())
             }
             Self::Set => {
@@ -194,7 +193,7 @@ pub enum ClusterState {
     Existing,
 }
 
-/// Where the data lives.
+/// The storage engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Engine {
     /// On disk.
@@ -204,7 +203,7 @@ pub enum Engine {
 }
 
 /// Converts values to field types. An option's kind and type are in the same table row, so a mismatch is a bug that
-/// fails every start.
+/// panics on every startup.
 macro_rules! read_values {
     ($($type:ty: $pattern:pat => $result:expr;)*) => {
         $(impl From<Value> for $type {
@@ -230,7 +229,7 @@ read_values! {
     u64: Value::Unsigned(number) => number;
     usize: Value::Unsigned(number) => Self::try_from(number).unwrap_or(Self::MAX);
     i64: Value::Signed(number) => number;
-    // Go treats negative durations as zero.
+    // Negative durations are clamped to zero.
     Duration: Value::Duration(nanoseconds) => Self::from_nanos(u64::try_from(nanoseconds).unwrap_or(0));
     Option<Duration>: value @ Value::Duration(_) => Some(value.into()).filter(|time: &Duration| !time.is_zero());
     Vec<ListenUrl>: Value::Urls(urls) => urls;

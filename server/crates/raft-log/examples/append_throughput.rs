@@ -45,31 +45,31 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let log = RaftLog::open(Arc::new(RealDisk), directory.as_ref(), identity, options)?;
     println!("opened in {:?}", opening.elapsed());
 
-    let (slot, slots) = mpsc::sync_channel(in_flight);
+    let (permit_sender, permits) = mpsc::sync_channel(in_flight);
     for _ in 0..in_flight {
-        slot.send(())?;
+        permit_sender.send(())?;
     }
     let first = log.state().last.map_or(0, |last| last.index + 1);
     let started = Instant::now();
     let cpu_before = cpu_time()?;
     for index in first..first + entries {
-        slots.recv()?;
-        let slot = slot.clone();
+        permits.recv()?;
+        let permit_sender = permit_sender.clone();
         let entry = LogEntry { index, term: 1, payload: Bytes::from(vec![7; PAYLOAD_BYTES]) };
         log.append(
             vec![entry],
             Box::new(move |result| {
-                result.expect("the disk works");
-                let _ = slot.send(());
+                result.expect("log write failed");
+                let _ = permit_sender.send(());
             }),
         );
         if index % 10_000 == 9_999 {
             let up_to = LogPosition { term: 1, index: index.saturating_sub(15_000) };
-            log.purge(up_to, Box::new(|result| result.expect("the disk works")));
+            log.purge(up_to, Box::new(|result| result.expect("log write failed")));
         }
     }
     for _ in 0..in_flight {
-        slots.recv()?;
+        permits.recv()?;
     }
     let elapsed = started.elapsed();
     let cpu = cpu_time()? - cpu_before;
@@ -97,6 +97,6 @@ fn cpu_time() -> Result<Duration, Box<dyn std::error::Error>> {
         .take(2)
         .map(|field| field.parse::<u64>().unwrap_or(0))
         .sum();
-    // The kernel reports in hundredths of a second, whatever its own clock.
+    // USER_HZ is 100, regardless of CONFIG_HZ.
     Ok(Duration::from_millis(ticks * 10))
 }

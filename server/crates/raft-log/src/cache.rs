@@ -13,7 +13,8 @@ fn cost(entry: &LogEntry) -> usize {
 
 /// The entries of one append that have not been written yet.
 #[derive(Clone, Copy, Debug)]
-struct UnwrittenRun {
+struct PendingAppend {
+    /// The sequence number of the append request.
     ticket: u64,
     first: u64,
     last: u64,
@@ -25,7 +26,7 @@ pub(crate) struct EntryCache {
     entries: VecDeque<LogEntry>,
     bytes: usize,
     limit_bytes: usize,
-    unwritten: VecDeque<UnwrittenRun>,
+    unwritten: VecDeque<PendingAppend>,
 }
 
 impl EntryCache {
@@ -55,14 +56,13 @@ impl EntryCache {
         }
     }
 
-    /// Adds the entries of one append.
     pub fn append(&mut self, ticket: u64, entries: &[LogEntry]) {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else {
             return;
         };
         self.bytes += entries.iter().map(cost).sum::<usize>();
         self.entries.extend(entries.iter().cloned());
-        self.unwritten.push_back(UnwrittenRun { ticket, first: first.index, last: last.index });
+        self.unwritten.push_back(PendingAppend { ticket, first: first.index, last: last.index });
     }
 
     /// Removes the entries from `next` on.
@@ -73,11 +73,11 @@ impl EntryCache {
             self.bytes -= cost(entry);
             self.entries.pop_back();
         }
-        while self.unwritten.back().is_some_and(|run| run.first >= next) {
+        while self.unwritten.back().is_some_and(|append| append.first >= next) {
             self.unwritten.pop_back();
         }
-        if let Some(run) = self.unwritten.back_mut() {
-            run.last = run.last.min(next - 1);
+        if let Some(append) = self.unwritten.back_mut() {
+            append.last = append.last.min(next - 1);
         }
     }
 
@@ -86,17 +86,17 @@ impl EntryCache {
         while self.entries.front().is_some_and(|entry| entry.index < first) {
             self.drop_front();
         }
-        while self.unwritten.front().is_some_and(|run| run.last < first) {
+        while self.unwritten.front().is_some_and(|append| append.last < first) {
             self.unwritten.pop_front();
         }
     }
 
     /// Marks all appends up to `ticket` as written, and evicts old entries.
-    pub fn written(&mut self, ticket: u64) {
-        while self.unwritten.front().is_some_and(|run| run.ticket <= ticket) {
+    pub fn mark_written(&mut self, ticket: u64) {
+        while self.unwritten.front().is_some_and(|append| append.ticket <= ticket) {
             self.unwritten.pop_front();
         }
-        let keep_from = self.unwritten.front().map_or(u64::MAX, |run| run.first);
+        let keep_from = self.unwritten.front().map_or(u64::MAX, |append| append.first);
         while self.bytes > self.limit_bytes
             && self.entries.front().is_some_and(|entry| entry.index < keep_from)
         {
@@ -147,28 +147,28 @@ mod tests {
     }
 
     #[test]
-    fn entries_stay_until_they_are_written() {
+    fn unwritten_entries_are_not_evicted() {
         let mut cache = EntryCache::new(0);
         cache.append(1, &entries(1, 10));
         cache.append(2, &entries(11, 10));
-        cache.written(0);
+        cache.mark_written(0);
         assert_eq!(cache.first(), Some(1));
-        cache.written(1);
+        cache.mark_written(1);
         assert_eq!(cache.first(), Some(11));
-        cache.written(2);
+        cache.mark_written(2);
         assert_eq!(cache.first(), None);
         assert_eq!(cache.bytes, 0);
     }
 
     #[test]
-    fn entries_that_replace_a_written_suffix_stay_until_they_are_written() {
+    fn unwritten_entries_are_not_evicted_after_a_truncation() {
         let mut cache = EntryCache::new(0);
         cache.append(1, &entries(1, 10));
         cache.truncate(6);
         cache.append(2, &entries(6, 3));
-        cache.written(1);
+        cache.mark_written(1);
         assert_eq!(cache.first(), Some(6));
-        cache.written(2);
+        cache.mark_written(2);
         assert_eq!(cache.first(), None);
     }
 

@@ -14,10 +14,9 @@ use crate::types::LogIdentity;
 /// Zeros are written in chunks of this size.
 const ZERO_CHUNK_BYTES: usize = 1024 * 1024;
 
-/// Background zeroing syncs after this many chunks, so that a log sync waits for a few megabytes at most.
+/// Background zeroing syncs after this many chunks, so that a log sync never queues behind more than a few MiB.
 const ZERO_CHUNKS_PER_SYNC: usize = 4;
 
-/// The directory of a log.
 #[derive(Clone)]
 pub(crate) struct LogDirectory {
     pub disk: Arc<dyn Disk>,
@@ -34,7 +33,7 @@ impl LogDirectory {
         self.file_path(&segment_name(sequence))
     }
 
-    /// Preallocates a zeroed spare segment. `stop` is given when this runs in the background, and cancels it.
+    /// Preallocates a zeroed spare segment. Background callers pass `stop` as a cancellation flag.
     pub fn make_spare(&self, bytes: u64, stop: Option<&AtomicBool>) -> Result<(), LogError> {
         let unfinished = self.file_path(UNFINISHED_SPARE_NAME);
         let file = self.disk.create(&unfinished).map_err(LogError::io("create", &unfinished))?;
@@ -65,8 +64,8 @@ impl LogDirectory {
                 .map_err(LogError::io("reserve space for", unfinished))?;
             offset += length;
             chunks += 1;
-            let is_due = stop.is_some() && chunks % ZERO_CHUNKS_PER_SYNC == 0;
-            if is_due || offset == bytes {
+            let is_sync_due = stop.is_some() && chunks % ZERO_CHUNKS_PER_SYNC == 0;
+            if is_sync_due || offset == bytes {
                 file.sync_data().map_err(LogError::io("sync", unfinished))?;
             }
         }
@@ -77,8 +76,8 @@ impl LogDirectory {
 
     /// Turns the spare into a segment. The header and state are synced before the rename.
     ///
-    /// `records` is the encoded state for the head of the segment. The spare is recreated if it is missing or has the
-    /// wrong size.
+    /// `records` encodes that state: the vote and the purge and commit positions. The spare is recreated if it is
+    /// missing or has the wrong size.
     pub fn start_segment(
         &self,
         header: &SegmentHeader,
@@ -93,10 +92,7 @@ impl LogDirectory {
         let mut head = Vec::with_capacity(HEAD_BYTES);
         head.extend_from_slice(&header.encode());
         head.extend_from_slice(records);
-        assert!(
-            head.len() <= HEAD_BYTES,
-            "the state at the head of a segment is limited by the limits of its parts"
-        );
+        assert!(head.len() <= HEAD_BYTES, "the segment header and state records exceed HEAD_BYTES");
         head.resize(HEAD_BYTES, 0);
         let path = self.segment_path(header.sequence);
         file.write_at(&head, 0).map_err(LogError::io("write the header of", &spare))?;
@@ -123,7 +119,6 @@ impl LogDirectory {
         }
     }
 
-    /// Syncs the directory.
     pub fn sync(&self) -> Result<(), LogError> {
         self.disk.sync_directory(&self.path).map_err(LogError::io("sync the directory", &self.path))
     }

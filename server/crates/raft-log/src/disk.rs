@@ -29,8 +29,7 @@ pub trait Disk: Send + Sync {
     /// process exits.
     ///
     /// # Errors
-    ///
-    /// `WouldBlock` when another process holds it.
+    /// `WouldBlock` if another process holds it. Do not use the directory.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>>;
 }
 
@@ -53,7 +52,7 @@ pub trait DiskFile: Send + Sync {
     fn drop_cache(&self) {}
 }
 
-/// The log contains all client data and token prefixes, so only its owner may read it, as in etcd.
+/// The log contains all client data and parts of auth tokens, so only its owner may read it, as in etcd.
 const DIRECTORY_MODE: u32 = 0o700;
 /// See [`DIRECTORY_MODE`].
 const FILE_MODE: u32 = 0o600;

@@ -39,7 +39,7 @@ pub enum LogError {
         /// The expected ID.
         expected: u64,
     },
-    /// The directory contains files that are not part of a log.
+    /// The directory contains files that are not part of a Raft log.
     #[error("raft log: {} was not written by MetaStore ({reason}); choose an empty directory", path.display())]
     Foreign {
         /// The file.
@@ -123,7 +123,7 @@ impl LogError {
         Self::Corrupt { path: path.to_owned(), offset, reason: reason.into() }
     }
 
-    /// The kind of the `io::Error` passed to completions.
+    /// The kind of the `io::Error` passed to completion callbacks.
     pub(crate) fn kind(&self) -> io::ErrorKind {
         match self {
             Self::Io { source, .. } => source.kind(),
@@ -132,7 +132,7 @@ impl LogError {
         }
     }
 
-    /// The message including the OS error, for logs and completions.
+    /// The message including the OS error, for logging and completion callbacks.
     pub fn full_message(&self) -> String {
         match self {
             Self::Io { source, .. } => format!("{self}: {source}"),

@@ -15,8 +15,8 @@ pub(crate) struct Point {
 
 /// The locations of a small sample of entries, so that a long log needs little memory.
 ///
-/// A point covers the entries up to the next point. Scanning the segment from the point, the first record with each of
-/// those indexes is the live one. To maintain this, the first entry after a truncation always gets a point.
+/// A point covers the entries up to the next point. Truncated entries stay in the file, so the first entry after a
+/// truncation always gets a point. A scan from a point to an entry it covers therefore never meets a truncated entry.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SparseIndex {
     points: VecDeque<Point>,
@@ -50,7 +50,7 @@ impl SparseIndex {
         self.points.front().copied()
     }
 
-    /// The first entry in this segment or a later one.
+    /// The index of the first entry in this segment or a later one.
     pub fn first_in(&self, segment: u64) -> Option<u64> {
         let before = self.points.partition_point(|point| point.segment < segment);
         self.points.get(before).map(|point| point.index)

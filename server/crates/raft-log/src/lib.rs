@@ -1,4 +1,4 @@
-//! A segmented write-ahead log with group commit. Entries, votes, truncations and purges share one durable order.
+//! A segmented write-ahead log with group commit. Entries, votes, truncations and purges are persisted in order.
 //!
 //! This crate manages the segment files, the writer thread and a cache of recent entries. Payloads are opaque, and it
 //! does not depend on consensus or the network.
@@ -15,15 +15,16 @@
 //! * A request that completed successfully survives any crash, and so does every earlier request. After a crash,
 //!   the log reflects a *prefix* of the requests, possibly ending partway through an append.
 //! * Votes and entries become durable in submission order.
-//! * Data corrupted after it was acknowledged is never returned. A later valid write distinguishes it from a torn
-//!   write. [`RaftLog::has_lost_tail`] reports damage to the last write, unless a power failure also lost the `end` file.
+//! * Data corrupted after it was acknowledged is never returned. Damage that is followed by a valid later write is
+//!   reported as corruption, not as a torn write. [`RaftLog::has_lost_tail`] reports damage to the last write, unless a
+//!   power failure also lost the `end` file, which records how far the log was synced.
 //! * The first I/O error is permanent. A failed `fdatasync` is never retried, because the kernel may have dropped
 //!   the dirty pages.
 //!
 //! # Limits
 //!
 //! The queue of requests is bounded by [`LogOptions::queue_bytes_max`], the memory for entries by
-//! [`LogOptions::cache_bytes`] plus the queue, and one request group by 8 MiB or one record.
+//! [`LogOptions::cache_bytes`] plus the queue, and one group commit by 8 MiB (or a single larger record).
 //!
 //! The file format is described in [`segment`] and [`record`].
 

@@ -17,7 +17,7 @@ use crate::index::Point;
 use crate::record::{RecordKind, decode_position, entry_record_bytes, record_bytes};
 use crate::recovery::{active_segment, recover};
 use crate::repair::verify_segment;
-use crate::segment::{LOCK_NAME, Segment, VOTE_BYTES_MAX, Window};
+use crate::segment::{LOCK_NAME, RecordReader, Segment, VOTE_BYTES_MAX};
 use crate::shared::{Failure, Inner, Operation, Request, Shared};
 use crate::synced_end::SyncedEnd;
 use crate::types::{
@@ -93,7 +93,6 @@ impl RaftLog {
     /// Blocks while it replays the segments or zeroes the first one.
     ///
     /// # Errors
-    ///
     /// [`LogError::Corrupt`] if acknowledged data is damaged, which needs a repair. `Locked`, `WrongIdentity`,
     /// `Foreign`, `UnsupportedVersion`, `InvalidOptions` and `Io` need manual intervention.
     pub fn open(
@@ -125,7 +124,6 @@ impl RaftLog {
     /// returns.
     ///
     /// # Errors
-    ///
     /// A [`LogError`] such as `Corrupt`, which needs a repair, or `Io`. The member must not use the log.
     pub fn open_inline(
         disk: Arc<dyn Disk>,
@@ -140,7 +138,6 @@ impl RaftLog {
     /// Opens the log without threads, for simulations that model disk latency. Requests queue until [`RaftLog::step`].
     ///
     /// # Errors
-    ///
     /// A [`LogError`] such as `Corrupt`, which needs a repair, or `Io`. The member must not use the log.
     pub fn open_stepwise(
         disk: Arc<dyn Disk>,
@@ -180,10 +177,9 @@ impl RaftLog {
         self.handle.shared.inner.lock().state.clone()
     }
 
-    /// Whether the log was shorter on open than after its last sync, so that acknowledged entries or votes may be
-    /// lost.
+    /// Whether recovery found less data than had been synced. If so, acknowledged entries or votes may be lost.
     ///
-    /// The next write erases the evidence, so the caller must first record the loss.
+    /// The loss is undetectable after the next write, so the caller must record it durably first.
     pub fn has_lost_tail(&self) -> bool {
         self.handle.shared.has_lost_tail
     }
@@ -238,7 +234,7 @@ impl RaftLog {
     pub fn append(&self, entries: Vec<LogEntry>, done: Completion) {
         self.submit(Urgency::Now, Some(done), |inner, ticket| {
             let Some(last) = entries.last() else {
-                return Ok((Request::Nothing, 0));
+                return Ok((Request::Barrier, 0));
             };
             check_append(&inner.state, &entries)?;
             inner.state.last = Some(last.position());
@@ -249,8 +245,8 @@ impl RaftLog {
         });
     }
 
-    /// Saves the vote, which [`RaftLog::state`] returns after a restart. `done` gets `InvalidInput` if it exceeds 4096
-    /// bytes.
+    /// Saves the vote, which [`RaftLog::state`] returns after a restart. `done` gets `InvalidInput` if the vote
+    /// exceeds 4096 bytes.
     pub fn save_vote(&self, vote: Bytes, done: Completion) {
         self.submit(Urgency::Now, Some(done), |inner, _| {
             if vote.len() > VOTE_BYTES_MAX {
@@ -275,12 +271,12 @@ impl RaftLog {
     }
 
     /// Removes all entries after `last_kept`, or all entries for `None`. Does nothing at or beyond the end. `done`
-    /// gets `InvalidInput` if the position is below the purged one.
+    /// gets `InvalidInput` if the position is before the last purged entry.
     pub fn truncate_after(&self, last_kept: Option<LogPosition>, done: Completion) {
         self.submit(Urgency::Now, Some(done), |inner, _| {
             let next = next_index(last_kept);
             if next >= next_index(inner.state.last) {
-                return Ok((Request::Nothing, 0));
+                return Ok((Request::Barrier, 0));
             }
             let first_removed = next.unwrap_or(0);
             if first_removed < inner.state.first_live() {
@@ -298,13 +294,13 @@ impl RaftLog {
         });
     }
 
-    /// Removes all entries up to a position, which must be covered by a durable snapshot. If it is beyond the end, the
-    /// log becomes empty and continues from there. Idempotent.
+    /// Removes all entries up to a position, which must be covered by a durable snapshot. If `up_to` is beyond the end,
+    /// the log becomes empty and continues from there. Idempotent.
     pub fn purge(&self, up_to: LogPosition, done: Completion) {
         self.submit(Urgency::Now, Some(done), |inner, _| {
             let first = up_to.index + 1;
             if first <= inner.state.first_live() {
-                return Ok((Request::Nothing, 0));
+                return Ok((Request::Barrier, 0));
             }
             inner.state.purged = Some(up_to);
             inner.cache.purge(first);
@@ -321,7 +317,6 @@ impl RaftLog {
     /// the disk for entries that are no longer cached.
     ///
     /// # Errors
-    ///
     /// [`LogError::Purged`] if `from` was purged, or [`LogError::Missing`] if it is beyond the end. Any other error is
     /// fatal.
     pub fn read(&self, from: u64, to: u64, max_bytes: usize) -> Result<Vec<LogEntry>, LogError> {
@@ -329,7 +324,7 @@ impl RaftLog {
         let mut budget = ReadBudget::new(max_bytes);
         let mut next = from;
         while next < to {
-            match self.read_some(next, to, &mut budget, &mut entries) {
+            match self.read_batch(next, to, &mut budget, &mut entries) {
                 Ok(()) => {}
                 // The log was truncated or purged meanwhile. What we have read is still valid.
                 Err(error) if !error.is_fatal() && !entries.is_empty() => break,
@@ -352,9 +347,9 @@ impl RaftLog {
         (first..end.unwrap_or(0)).contains(&index)
     }
 
-    /// Reads one batch, from the cache or from one index interval of a file. Adds nothing only if the budget is
-    /// exhausted or the log ends.
-    fn read_some(
+    /// Reads one batch, from the cache or from disk up to the next index point. Adds at least one entry unless the
+    /// budget is exhausted or the log ends.
+    fn read_batch(
         &self,
         next: u64,
         to: u64,
@@ -379,7 +374,7 @@ impl RaftLog {
             }
             let file_end = inner.cache.first().unwrap_or(log_end).min(to);
             let Some((point, next_point)) = inner.index.find(next) else {
-                // Only in a log that starts at 1: there is no entry 0.
+                // Entry 0 was requested from a log that starts at 1.
                 return Err(missing);
             };
             let segment = inner
@@ -404,17 +399,17 @@ impl RaftLog {
     }
 
     /// Flushes the queue, stops the writer thread and releases the lock. All later calls fail. Must not be called from
-    /// a completion.
+    /// a completion callback.
     pub fn close(&self) {
         self.handle.close();
     }
 
-    /// Queues a request. `change` validates it and updates the in-memory state.
+    /// Queues a request. `prepare` validates it and updates the in-memory state.
     fn submit(
         &self,
         urgency: Urgency,
         done: Option<Completion>,
-        change: impl FnOnce(&mut Inner, u64) -> io::Result<(Request, usize)>,
+        prepare: impl FnOnce(&mut Inner, u64) -> io::Result<(Request, usize)>,
     ) {
         let (writer, wake_thread) = match &self.handle.driver {
             Driver::Thread(_) if urgency == Urgency::Later => (None, false),
@@ -425,7 +420,7 @@ impl RaftLog {
             Driver::Caller(writer) => (Some(writer), false),
             Driver::Step(_) => (None, false),
         };
-        match self.enqueue(wake_thread, done, change) {
+        match self.enqueue(wake_thread, done, prepare) {
             Ok(()) => {
                 if let Some(writer) = writer {
                     self.drive(writer);
@@ -443,7 +438,7 @@ impl RaftLog {
         &self,
         wake_thread: bool,
         done: Option<Completion>,
-        change: impl FnOnce(&mut Inner, u64) -> io::Result<(Request, usize)>,
+        prepare: impl FnOnce(&mut Inner, u64) -> io::Result<(Request, usize)>,
     ) -> Result<(), (Option<Completion>, io::Error)> {
         let shared = &self.handle.shared;
         let mut inner = shared.inner.lock();
@@ -451,7 +446,7 @@ impl RaftLog {
             return Err((done, failure.to_io()));
         }
         let ticket = inner.last_ticket + 1;
-        let (request, bytes) = match change(&mut inner, ticket) {
+        let (request, bytes) = match prepare(&mut inner, ticket) {
             Ok(accepted) => accepted,
             Err(error) => return Err((done, error)),
         };
@@ -474,7 +469,7 @@ impl RaftLog {
     }
 
     /// Runs the writer on the calling thread. If the writer is busy, as it is when a completion submits a request,
-    /// its holder picks up the request.
+    /// the thread that holds the writer lock picks up the request.
     fn drive(&self, writer: &Mutex<Option<Writer>>) {
         loop {
             {
@@ -625,11 +620,11 @@ fn read_interval(
     budget: &mut ReadBudget,
     entries: &mut Vec<LogEntry>,
 ) -> Result<(), LogError> {
-    let mut window = Window::new(segment, READ_CHUNK_BYTES);
+    let mut reader = RecordReader::new(segment, READ_CHUNK_BYTES);
     let mut offset = point.offset;
     let mut expected = point.index;
     while expected < end {
-        let record = window.record(offset).map_err(LogError::io("read", &segment.path))?;
+        let record = reader.record(offset).map_err(LogError::io("read", &segment.path))?;
         let Some((header, payload)) = record else {
             let reason = format!("no valid record where entry {expected} was written");
             return Err(LogError::corrupt(&segment.path, offset, reason));

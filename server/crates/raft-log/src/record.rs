@@ -1,12 +1,12 @@
 //! Records: the checksummed unit of the log.
 //!
 //! ```text
-//! offset  0  crc32c       u32   of everything after it, seeded with the segment sequence
+//! offset  0  crc32c       u32   of everything after it, seeded with the segment's sequence number
 //!         4  length       u32   of the payload
 //!         8  kind         u8    see [`RecordKind`]
 //!         9  zero         3 bytes
 //!        12  group_start  u32   offset in the segment of the first record of the same group
-//!        16  group        u64   number of the group; grows by one with each sync
+//!        16  group        u64   group number, incremented by each sync
 //!        24  payload, then zeros up to a multiple of 8
 //! ```
 //!
@@ -120,7 +120,7 @@ impl Frame {
         buffer.reserve(size);
         let mut header = [0; RECORD_HEADER_BYTES];
         let payload_length =
-            u32::try_from(payload_bytes).expect("the size of a payload is checked when it arrives");
+            u32::try_from(payload_bytes).expect("the payload size is checked on submission");
         header[4..8].copy_from_slice(&payload_length.to_le_bytes());
         header[8] = kind as u8;
         header[12..16].copy_from_slice(&self.group_start.to_le_bytes());
@@ -168,12 +168,10 @@ pub(crate) fn decode_position(payload: &[u8]) -> Option<LogPosition> {
     (position.index != u64::MAX).then_some(position)
 }
 
-/// Callers have checked the length.
 pub(crate) fn u32_at(bytes: &[u8], offset: usize) -> u32 {
     u32::from_le_bytes(*bytes[offset..].first_chunk().expect("the caller checked the length"))
 }
 
-/// Callers have checked the length.
 pub(crate) fn u64_at(bytes: &[u8], offset: usize) -> u64 {
     u64::from_le_bytes(*bytes[offset..].first_chunk().expect("the caller checked the length"))
 }

@@ -1,7 +1,7 @@
 //! Crash recovery: replays the segments when the log is opened.
 //!
-//! Segments must be contiguous, and each must end where its successor says. Anything else is corruption. Only the last
-//! group of the last segment may be a torn write. What follows the first invalid offset decides:
+//! Segments must be contiguous, and each must end at the offset recorded in the next one's header. Only the last
+//! group of the last segment may be torn. An invalid record in that segment is classified by what follows it:
 //!
 //! * nothing valid, or only records of a group that starts at or before it: a torn write, which is truncated;
 //! * a valid record of a later group: acknowledged data is damaged, and opening fails.
@@ -18,11 +18,22 @@ use crate::index::{Point, PointSpacing, SparseIndex};
 use crate::record::{RECORD_HEADER_BYTES, RecordHeader, RecordKind, decode_position};
 use crate::repair::QUARANTINE_PREFIX;
 use crate::segment::{
-    HEADER_BYTES, LOCK_NAME, SPARE_NAME, Segment, SegmentHeader, UNFINISHED_SPARE_NAME, Window,
-    sequence_of,
+    HEADER_BYTES, LOCK_NAME, RecordReader, SPARE_NAME, Segment, SegmentHeader,
+    UNFINISHED_SPARE_NAME, sequence_of,
 };
 use crate::synced_end::SYNCED_END_NAME;
 use crate::types::{LogPosition, LogState, may_follow, next_index};
+
+/// Why a record with a valid checksum cannot be replayed.
+#[derive(Debug, thiserror::Error)]
+enum ReplayError {
+    #[error("a valid record has no position")]
+    NoPosition,
+    #[error("found entry {0} where {1:?} is expected")]
+    UnexpectedEntry(u64, Option<u64>),
+    #[error("a truncation to {0:?} does not fit a log that continues at {1:?}")]
+    BadTruncation(Option<LogPosition>, Option<u64>),
+}
 
 /// Segments are read in chunks of this size.
 const RECOVERY_CHUNK_BYTES: usize = 1024 * 1024;
@@ -30,7 +41,6 @@ const RECOVERY_CHUNK_BYTES: usize = 1024 * 1024;
 /// Maximum size of the first segment.
 const FIRST_SEGMENT_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
-/// The result of recovery.
 pub(crate) struct Recovered {
     pub state: LogState,
     pub index: SparseIndex,
@@ -56,12 +66,12 @@ pub(crate) fn recover(directory: &LogDirectory, segment_bytes: u64) -> Result<Re
     sequences.sort_unstable();
     if sequences.is_empty() {
         check_no_foreign_files(directory, &names)?;
-        return start(directory, segment_bytes, spare_ready);
+        return create_log(directory, segment_bytes, spare_ready);
     }
     // A crash may have resurrected some purged segments, so use only the contiguous suffix. `Replay::finish` checks
     // that it holds the whole log.
-    let gaps = |pair: &[u64]| pair[0] + 1 != pair[1];
-    let suffix_start = sequences.windows(2).rposition(gaps).map_or(0, |at| at + 1);
+    let is_gap = |pair: &[u64]| pair[0] + 1 != pair[1];
+    let suffix_start = sequences.windows(2).rposition(is_gap).map_or(0, |at| at + 1);
     let leftovers: Vec<u64> = sequences.drain(..suffix_start).collect();
     let mut recovered = read_segments(directory, &sequences)?;
     recovered.spare_ready = spare_ready;
@@ -100,7 +110,7 @@ fn check_no_foreign_files(directory: &LogDirectory, names: &[String]) -> Result<
 }
 
 /// Creates a new log. The first segment is small, so that a new member on a slow disk does not wait long for zeroing.
-fn start(
+fn create_log(
     directory: &LogDirectory,
     segment_bytes: u64,
     spare_ready: bool,
@@ -195,20 +205,21 @@ impl Replay {
         self.group_start = HEADER_BYTES;
         self.offset = HEADER_BYTES;
         self.spacing.force();
-        let mut window = Window::new(segment, RECOVERY_CHUNK_BYTES);
+        let mut reader = RecordReader::new(segment, RECOVERY_CHUNK_BYTES);
         let end = successor.map_or(segment.bytes, |successor| successor.previous_end);
         while self.offset < end {
-            let record = window.record(self.offset).map_err(LogError::io("read", &segment.path))?;
+            let record = reader.record(self.offset).map_err(LogError::io("read", &segment.path))?;
             let Some((header, payload)) = record else {
                 break;
             };
-            if !self.continues_groups(&header) {
+            if !self.is_in_group_order(&header) {
                 break;
             }
             self.group = header.group;
             self.group_start = u64::from(header.group_start);
-            self.replay(segment.sequence, header.kind, payload)
-                .map_err(|reason| LogError::corrupt(&segment.path, self.offset, reason))?;
+            self.replay(segment.sequence, header.kind, payload).map_err(|error| {
+                LogError::corrupt(&segment.path, self.offset, error.to_string())
+            })?;
             self.offset += header.record_bytes();
         }
         match successor {
@@ -220,11 +231,11 @@ impl Replay {
                 ),
             )),
             Some(_) => Ok(()),
-            None => self.check_tail(segment, &mut window),
+            None => self.check_tail(segment, &mut reader),
         }
     }
 
-    fn continues_groups(&self, header: &RecordHeader) -> bool {
+    fn is_in_group_order(&self, header: &RecordHeader) -> bool {
         let start = u64::from(header.group_start);
         if header.group == self.group {
             start == self.group_start
@@ -236,14 +247,18 @@ impl Replay {
     /// Decides whether the last segment ends in a torn write or in corruption.
     ///
     /// The remains of a torn write stay in the file. The next group gets a higher number, and group numbers only
-    /// increase, so they are never mistaken for later writes.
-    fn check_tail(&mut self, segment: &Segment, window: &mut Window<'_>) -> Result<(), LogError> {
+    /// increase, so the torn records are never mistaken for later writes.
+    fn check_tail(
+        &mut self,
+        segment: &Segment,
+        reader: &mut RecordReader<'_>,
+    ) -> Result<(), LogError> {
         let damaged = self.offset;
-        // Every group has a record, so the segment length bounds the group numbers. Others are stale data.
+        // Each group has at least one record, which bounds the groups per segment. Numbers out of range are stale.
         let groups_max = segment.bytes / RECORD_HEADER_BYTES as u64 + 1;
         let groups = self.group..=self.group.saturating_add(groups_max);
         let mut torn_end = damaged;
-        while let Some((offset, header)) = window
+        while let Some((offset, header)) = reader
             .find(torn_end.max(damaged), &groups)
             .map_err(LogError::io("read", &segment.path))?
         {
@@ -269,8 +284,8 @@ impl Replay {
 
     /// Rewrites the last group in place.
     ///
-    /// After a failed sync and a restart, it may exist only in the page cache. Linux marks such pages clean, so
-    /// another sync would succeed without writing them. All earlier groups were synced, or the last would not exist.
+    /// After a failed sync and a restart, the group may exist only in the page cache. Linux marks such pages clean, so
+    /// another sync would succeed without writing them. Earlier groups were synced before this one was written.
     fn rewrite_last_group(&self, segment: &Segment) -> Result<(), LogError> {
         let mut bytes = Vec::new();
         let mut offset = self.group_start;
@@ -287,8 +302,13 @@ impl Replay {
         Ok(())
     }
 
-    fn replay(&mut self, segment: u64, kind: RecordKind, payload: &[u8]) -> Result<(), String> {
-        let position = || decode_position(payload).ok_or("a valid record has no position");
+    fn replay(
+        &mut self,
+        segment: u64,
+        kind: RecordKind,
+        payload: &[u8],
+    ) -> Result<(), ReplayError> {
+        let position = || decode_position(payload).ok_or(ReplayError::NoPosition);
         match kind {
             RecordKind::Entry => self.replay_entry(segment, position()?),
             RecordKind::Vote => {
@@ -308,16 +328,13 @@ impl Replay {
         }
     }
 
-    fn replay_entry(&mut self, segment: u64, position: LogPosition) -> Result<(), String> {
-        let follows = match self.next {
+    fn replay_entry(&mut self, segment: u64, position: LogPosition) -> Result<(), ReplayError> {
+        let is_contiguous = match self.next {
             Some(next) => position.index == next,
             None => may_follow(None, position.index),
         };
-        if !follows {
-            return Err(format!(
-                "found entry {} where {:?} is expected",
-                position.index, self.next
-            ));
+        if !is_contiguous {
+            return Err(ReplayError::UnexpectedEntry(position.index, self.next));
         }
         if self.spacing.needs_point(self.offset) {
             self.index.push(Point { index: position.index, segment, offset: self.offset });
@@ -327,13 +344,10 @@ impl Replay {
         Ok(())
     }
 
-    fn replay_truncate(&mut self, last_kept: Option<LogPosition>) -> Result<(), String> {
+    fn replay_truncate(&mut self, last_kept: Option<LogPosition>) -> Result<(), ReplayError> {
         let next = next_index(last_kept);
         if next > self.next || next.unwrap_or(0) < self.state.first_live() {
-            return Err(format!(
-                "a truncation to {last_kept:?} does not fit a log that continues at {:?}",
-                self.next
-            ));
+            return Err(ReplayError::BadTruncation(last_kept, self.next));
         }
         self.index.truncate(next.unwrap_or(0));
         self.spacing.force();
@@ -342,8 +356,8 @@ impl Replay {
         Ok(())
     }
 
-    /// While a snapshot is being installed, a hint may precede the entries it refers to. Readers expect those entries
-    /// to exist, so ignore it.
+    /// While a snapshot is being installed, the saved commit position may be beyond the end of the log. Such a
+    /// position is ignored, because readers expect committed entries to exist.
     fn replay_committed(&mut self, position: LogPosition) {
         if self.next.is_some_and(|next| position.index < next) {
             self.state.committed = Some(position);
@@ -387,7 +401,7 @@ impl Replay {
         if self.next.is_some_and(|next| next <= first) {
             state.last = state.purged;
         }
-        // The hint may refer to entries that were later truncated.
+        // The saved commit position may refer to entries that were later truncated.
         let last = next_index(state.last);
         state.committed = state.committed.filter(|committed| next_index(Some(*committed)) <= last);
         Ok(state)

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use crate::disk::Disk;
 use crate::error::LogError;
-use crate::segment::{HEADER_BYTES, Segment, SegmentHeader, Window, sequence_of};
+use crate::segment::{HEADER_BYTES, RecordReader, Segment, SegmentHeader, sequence_of};
 use crate::synced_end::SYNCED_END_NAME;
 use crate::types::LogIdentity;
 
@@ -17,7 +17,7 @@ const VERIFY_CHUNK_BYTES: usize = 128 * 1024;
 /// Whether `directory` contains any log segments.
 ///
 /// # Errors
-/// [`LogError::Io`] if the directory exists but cannot be listed.
+/// [`LogError::Io`] if the directory exists but cannot be listed. Do not assume that the log is missing.
 pub fn has_segments(disk: &dyn Disk, directory: &Path) -> Result<bool, LogError> {
     match disk.list(directory) {
         Ok(names) => Ok(names.iter().any(|name| sequence_of(name).is_some())),
@@ -57,10 +57,10 @@ pub(crate) fn verify_segment(
 ) -> Result<SegmentHeader, LogError> {
     segment.file.drop_cache();
     let header = SegmentHeader::read(&*segment.file, &segment.path, segment.sequence, identity)?;
-    let mut window = Window::new(segment, VERIFY_CHUNK_BYTES);
+    let mut reader = RecordReader::new(segment, VERIFY_CHUNK_BYTES);
     let mut offset = HEADER_BYTES;
     while offset < end {
-        let record = window.record(offset).map_err(LogError::io("read", &segment.path))?;
+        let record = reader.record(offset).map_err(LogError::io("read", &segment.path))?;
         let Some((record, _)) = record else {
             let reason = format!("no valid record, but the log continues up to {end}");
             return Err(LogError::corrupt(&segment.path, offset, reason));

@@ -10,9 +10,9 @@
 //!        16  cluster_id      u64
 //!        24  member_id       u64
 //!        32  sequence        u64      also in the file name
-//!        40  first_index     u64      of the next entry when the segment was started; all ones: none yet
-//!        48  previous_end    u64      where the records of the previous segment end; 0: no previous
-//!        56  first_group     u64      number of the group at the head
+//!        40  first_index     u64      next log index when the segment was created, or u64::MAX if there was none
+//!        48  previous_end    u64      end offset of the previous segment's records, or 0 in the first segment
+//!        56  first_group     u64      number of the segment's first group
 //!        64  segment_bytes   u64      length of the file
 //!        72  zero
 //!       124  crc32c          u32      of the 124 bytes before it
@@ -22,8 +22,8 @@
 //! can be deleted once their entries are purged. All of this is synced before the file is renamed into place, so a
 //! crash cannot explain a damaged header.
 //!
-//! `spare` is the next segment: either zeroed, or recycled with old records that can never validate again. `spare.tmp`
-//! is a spare being zeroed. `lock` is held while the log is open. `end` records how far the log was synced.
+//! The file `spare` is the next segment: either zeroed, or recycled with old records that fail their checksums.
+//! `spare.tmp` is a spare being zeroed. `lock` is the lock file. `end` records how far the log was synced.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -65,10 +65,8 @@ const _: () = assert!(
 pub(crate) const SPARE_NAME: &str = "spare";
 /// A spare that is being zeroed.
 pub(crate) const UNFINISHED_SPARE_NAME: &str = "spare.tmp";
-/// The lock file.
 pub(crate) const LOCK_NAME: &str = "lock";
 
-/// File name of a segment.
 pub(crate) fn segment_name(sequence: u64) -> String {
     format!("{sequence:016x}.log")
 }
@@ -97,7 +95,6 @@ impl Segment {
     }
 }
 
-/// Contents of a segment's header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SegmentHeader {
     pub identity: LogIdentity,
@@ -137,7 +134,8 @@ impl SegmentHeader {
         let is_intact = |bytes: &[u8; HEADER_BYTES as usize]| {
             crc32c::crc32c(&bytes[..CRC_OFFSET]) == u32_at(bytes, CRC_OFFSET)
         };
-        // A newer version may check its header differently. If the checksum fits our version, the number is damaged.
+        // Check the version first, because a newer format may use another checksum. But if substituting our version
+        // makes the checksum match, the version field is merely corrupt.
         let version = u32_at(bytes, 8);
         let mut with_our_version = *bytes;
         with_our_version[8..12].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
@@ -208,14 +206,14 @@ impl SegmentHeader {
 }
 
 /// A buffered record reader.
-pub(crate) struct Window<'a> {
+pub(crate) struct RecordReader<'a> {
     segment: &'a Segment,
     buffer: Vec<u8>,
     start: u64,
     chunk_bytes: usize,
 }
 
-impl<'a> Window<'a> {
+impl<'a> RecordReader<'a> {
     /// `chunk_bytes` is the minimum read size.
     pub fn new(segment: &'a Segment, chunk_bytes: usize) -> Self {
         Self { segment, buffer: Vec::new(), start: 0, chunk_bytes }
@@ -270,8 +268,7 @@ impl<'a> Window<'a> {
         while offset + RECORD_HEADER_BYTES as u64 <= self.segment.bytes {
             let rest = self.segment.bytes - offset;
             let length = rest.min(self.chunk_bytes.max(RECORD_HEADER_BYTES) as u64) as usize;
-            let chunk =
-                self.bytes(offset, length)?.expect("the length was cut to the rest of the segment");
+            let chunk = self.bytes(offset, length)?.expect("the length is clamped to the segment");
             let limit = length - RECORD_HEADER_BYTES;
             let candidate = (0..=limit).step_by(8).find(|position| {
                 RecordHeader::parse(&chunk[*position..]).is_some_and(|header| {
@@ -316,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn only_full_names_are_segments() {
+    fn only_canonical_segment_names_are_parsed() {
         assert_eq!(sequence_of(&segment_name(0x1f)), Some(0x1f));
         for name in ["1.log", "spare", "000000000000001F.log", "000000000000001f.wal"] {
             assert_eq!(sequence_of(name), None, "{name}");

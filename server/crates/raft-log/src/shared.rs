@@ -22,8 +22,8 @@ pub(crate) enum Request {
     Committed(LogPosition),
     Truncate(Option<LogPosition>),
     Purge(LogPosition),
-    /// A barrier: writes nothing, but completes in order.
-    Nothing,
+    /// Writes nothing, but completes in order.
+    Barrier,
 }
 
 /// A request in the queue.

@@ -127,7 +127,7 @@ pub struct LogOptions {
     /// working. Callers should apply backpressure well below it, using
     /// [`RaftLog::queued_bytes`](crate::RaftLog::queued_bytes).
     pub queue_bytes_max: usize,
-    /// Skips all syncs (etcd's `--unsafe-no-fsync`); default false. A machine crash then loses acknowledged data.
+    /// Skips the syncs of appends (etcd's `--unsafe-no-fsync`); default false. A machine crash then loses acknowledged data.
     pub unsafe_no_sync: bool,
     /// Metrics hooks; default none.
     pub observer: Option<Arc<dyn Observer>>,

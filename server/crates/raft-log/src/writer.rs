@@ -31,7 +31,6 @@ const GROUP_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// The buffer shrinks back to this size after a large entry.
 const BUFFER_RETAINED_BYTES_MAX: usize = 2 * GROUP_BYTES_MAX;
 
-/// Result of a step.
 pub(crate) enum Step {
     Worked,
     Idle,
@@ -237,7 +236,7 @@ impl Writer {
             let _ = spare.thread.join();
         }
         // The next open removes any leftovers.
-        let _ = self.settle_removal(true);
+        let _ = self.finish_removal(true);
         let failed = self.shared.inner.lock().failure.is_some();
         if !failed
             && self.dirty
@@ -338,14 +337,14 @@ impl Writer {
                 self.index_changes.push(IndexChange::Purge { first, emptied });
                 Ok(())
             }
-            Request::Nothing => Ok(()),
+            Request::Barrier => Ok(()),
         }
     }
 
     fn put_entry(&mut self, entry: &LogEntry) -> Result<(), LogError> {
         assert!(
             self.next.is_none_or(|next| next == entry.index),
-            "entries arrive without a gap: append checks them before it queues them"
+            "append queues only contiguous entries"
         );
         self.rotate_if_full(entry_record_bytes(entry.payload.len()))?;
         let offset = self.end();
@@ -439,7 +438,7 @@ impl Writer {
                 IndexChange::Purge { first, .. } => inner.index.purge(first),
             }
         }
-        inner.cache.written(self.written_ticket);
+        inner.cache.mark_written(self.written_ticket);
         self.shared.queued_bytes.fetch_sub(self.written_bytes, Ordering::Relaxed);
         self.written_bytes = 0;
     }
@@ -472,7 +471,7 @@ impl Writer {
         self.collect_spare(true);
         // Do not overwrite a recycled file until its rename is durable.
         let recycles = self.removal.as_ref().is_some_and(|removal| removal.recycles);
-        self.settle_removal(recycles)?;
+        self.finish_removal(recycles)?;
         let needed = (HEAD_BYTES as u64 + record_bytes).next_multiple_of(4096);
         let header = SegmentHeader {
             identity: self.directory.identity,
@@ -526,7 +525,7 @@ impl Writer {
     /// Removes fully purged segments, oldest first, and recycles one as the spare. Deferred to a later write if the
     /// previous removal is not durable yet.
     fn retire_segments(&mut self) -> Result<(), LogError> {
-        if !self.settle_removal(false)? {
+        if !self.finish_removal(false)? {
             self.must_retire = true;
             return Ok(());
         }
@@ -583,7 +582,7 @@ impl Writer {
     }
 
     /// Returns whether the last segment removal is durable, blocking for it if `wait` is set.
-    fn settle_removal(&mut self, wait: bool) -> Result<bool, LogError> {
+    fn finish_removal(&mut self, wait: bool) -> Result<bool, LogError> {
         let Some(removal) = &self.removal else {
             return Ok(true);
         };

@@ -34,7 +34,7 @@ fn open(disk: &SimulatedDisk) -> Result<RaftLog, LogError> {
     open_as(disk, IDENTITY)
 }
 
-fn message(result: Result<RaftLog, LogError>) -> String {
+fn error_message(result: Result<RaftLog, LogError>) -> String {
     match result {
         Ok(_) => panic!("the log was opened"),
         Err(error) => {
@@ -106,7 +106,7 @@ fn a_flipped_bit_in_acknowledged_data_is_detected() {
         let path = segment(sequence);
         let content = disk.content(&path).unwrap();
         let offsets = record_offsets(&content);
-        // Spare the final hint, which proves that the other records were durable.
+        // Skip the final hint, which proves that the other records were durable.
         let end = if sequence == segments {
             offsets[offsets.len() - 2]
         } else {
@@ -115,7 +115,7 @@ fn a_flipped_bit_in_acknowledged_data_is_detected() {
         let offset = random.random_range(0..end) as u64;
         let bit = random.random_range(0..8);
         disk.flip_bit(&path, offset, bit);
-        let message = message(open(&disk));
+        let message = error_message(open(&disk));
         assert!(
             message.contains(&path.display().to_string()),
             "the message names the file: {message}"
@@ -165,7 +165,7 @@ fn the_remains_of_a_torn_write_are_never_resurrected() {
         });
         let log = open(&disk).unwrap();
         let mut model = Model::of(&log);
-        assert!(model.entries.len() <= 3, "the rest is cut");
+        assert!(model.entries.len() <= 3, "the torn write is truncated");
         let next = LogEntry { index: model.next(), term: 2, payload: vec![0xff; 1000].into() };
         complete(|done| log.append(vec![next.clone()], done)).unwrap();
         model.last = Some(next.position());
@@ -196,7 +196,7 @@ fn a_missing_segment_is_detected() {
                 None => break,
             }
         }
-        let message = message(open(&copy));
+        let message = error_message(open(&copy));
         assert!(message.contains("missing, or was deleted"), "{message}");
     }
 }
@@ -209,7 +209,7 @@ fn a_truncated_file_is_detected() {
         let mut content = disk.content(&segment(1)).unwrap();
         content.truncate(length);
         copy.put_content(&segment(1), content);
-        let message = message(open(&copy));
+        let message = error_message(open(&copy));
         assert!(message.contains("truncated") || message.contains("shorter"), "{message}");
     }
 }
@@ -219,18 +219,18 @@ fn a_renamed_segment_is_detected() {
     let (disk, _) = written_disk(10);
     let copy = SimulatedDisk::new();
     copy.put_content(&segment(2), disk.content(&segment(1)).unwrap());
-    assert!(message(open(&copy)).contains("renamed"));
+    assert!(error_message(open(&copy)).contains("renamed"));
 }
 
 #[test]
 fn foreign_files_are_rejected() {
     let disk = SimulatedDisk::new();
     disk.put_content(&segment(1), vec![b'x'; 20_000]);
-    assert!(message(open(&disk)).contains("the header is damaged"));
+    assert!(error_message(open(&disk)).contains("the header is damaged"));
 
     let disk = SimulatedDisk::new();
     disk.put_content(&log_directory().join("0000000000000000-0000000000000000.wal"), vec![1; 10]);
-    assert!(message(open(&disk)).contains("empty directory"));
+    assert!(error_message(open(&disk)).contains("empty directory"));
 }
 
 #[test]
@@ -239,10 +239,13 @@ fn a_newer_format_is_rejected() {
     let mut content = disk.content(&segment(1)).unwrap();
     content[8] = 2;
     disk.put_content(&segment(1), content.clone());
-    assert!(message(open(&disk)).contains("the header is damaged"), "only the number is wrong");
+    assert!(
+        error_message(open(&disk)).contains("the header is damaged"),
+        "only the version field differs"
+    );
     content[124] ^= 1;
     disk.put_content(&segment(1), content);
-    assert!(message(open(&disk)).contains("format version 2"));
+    assert!(error_message(open(&disk)).contains("format version 2"));
 }
 
 #[test]
@@ -250,11 +253,11 @@ fn the_log_of_another_member_or_cluster_is_rejected() {
     let (disk, _) = written_disk(10);
     let other_member = LogIdentity { member_id: 0xbad, ..IDENTITY };
     assert_eq!(
-        message(open_as(&disk, other_member)),
+        error_message(open_as(&disk, other_member)),
         "raft log: /member/log/0000000000000001.log belongs to member a2, but this is member bad; check the data directory and the cluster settings"
     );
     let other_cluster = LogIdentity { cluster_id: 0xbad, ..IDENTITY };
-    assert!(message(open_as(&disk, other_cluster)).contains("belongs to cluster c1"));
+    assert!(error_message(open_as(&disk, other_cluster)).contains("belongs to cluster c1"));
 }
 
 #[test]
@@ -276,7 +279,7 @@ fn a_full_disk_fails_the_log_and_loses_nothing() {
             }
         }
     }
-    let failed = failed.expect("the disk is full before the end");
+    let failed = failed.expect("the disk fills up");
     assert_eq!(failed.kind(), io::ErrorKind::StorageFull);
     assert!(failed.to_string().contains("the disk is full"), "{failed}");
     // The first error is permanent, for reads too.
@@ -301,14 +304,14 @@ fn a_failed_sync_is_permanent() {
     let operations = disk.operations();
     complete(|done| log.append(vec![entry(1, 10)], done)).unwrap_err();
     complete(|done| log.truncate_after(None, done)).unwrap_err();
-    assert_eq!(disk.operations(), operations, "the disk is left alone");
+    assert_eq!(disk.operations(), operations, "no I/O after the failure");
 }
 
 #[test]
 fn a_read_only_disk_is_reported() {
     let (disk, _) = written_disk(10);
     disk.set_read_only(true);
-    assert!(message(open(&disk)).contains("read-only"));
+    assert!(error_message(open(&disk)).contains("read-only"));
 }
 
 #[test]
@@ -486,7 +489,7 @@ fn a_second_process_is_rejected() {
 fn a_panic_in_a_completion_fails_the_log() {
     let directory = tempfile::tempdir().unwrap();
     let log = RaftLog::open(Arc::new(RealDisk), directory.path(), IDENTITY, options()).unwrap();
-    log.append(vec![entry(0, 1)], Box::new(|_| panic!("on purpose")));
+    log.append(vec![entry(0, 1)], Box::new(|_| panic!("injected panic")));
     // The request must complete, with an error.
     let result = complete(|done| log.append(vec![entry(1, 1)], done));
     if result.is_ok() {
@@ -528,5 +531,5 @@ fn arbitrary_damage_never_yields_wrong_data() {
             }
         }
     });
-    assert!(rejected.load(Ordering::Relaxed) > 0, "no damage was noticed");
+    assert!(rejected.load(Ordering::Relaxed) > 0, "no corruption was detected");
 }

@@ -71,8 +71,7 @@ fn the_log_equals_the_model() {
             let options = small_options(random);
             let log =
                 RaftLog::open(Arc::new(RealDisk), directory.path(), IDENTITY, options).unwrap();
-            driver.reopened(&log);
-            assert_eq!(driver.base, driver.model, "a log that was closed is complete");
+            driver.check_recovered(&log);
             for _ in 0..random.random_range(1..200) {
                 driver.request(&log, random);
                 driver.model.check_read(&log, random);
@@ -195,7 +194,7 @@ fn writes_do_not_wait_for_removed_segments() {
     log.append(vec![entry(1000)], completion);
     let written = receiver.recv_timeout(Duration::from_secs(60));
     disk.open_gate();
-    written.expect("nothing but the removal waits").unwrap();
+    written.expect("the append does not wait for the removal").unwrap();
     // Write enough to rotate, which waits for recycled segments and removes the leftovers.
     for index in 1001..2000 {
         let (completion, receiver) = done();

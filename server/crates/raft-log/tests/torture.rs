@@ -36,7 +36,7 @@ fn reopen(disk: &SimulatedDisk, random: &mut StdRng, stepwise: bool) -> RaftLog 
         }
         match open(disk, &options, stepwise) {
             Ok(log) => return log,
-            Err(error) => assert!(!disk.has_power(), "refused after a crash: {error}"),
+            Err(error) => assert!(!disk.has_power(), "recovery failed: {error}"),
         }
         restart(disk, random);
     }
@@ -51,7 +51,7 @@ fn acknowledged_changes_survive_power_failures() {
         for _ in 0..12 {
             let log = reopen(&disk, random, stepwise);
             if disk.has_power() {
-                driver.reopened(&log);
+                driver.check_recovered(&log);
             }
             // A failure scheduled during recovery may still be pending.
             disk.lose_power_at_operation(random.random_range(1..200));
@@ -80,7 +80,7 @@ fn acknowledged_changes_survive_power_failures() {
 
 /// Replays one script with a power failure at each of its operations in turn.
 #[test]
-fn every_boundary_of_one_script_is_safe() {
+fn a_power_failure_at_any_operation_loses_no_acknowledged_change() {
     with_seeds(2, |random| {
         let script_seed: u64 = random.random();
         let run = |disk: &SimulatedDisk| {
@@ -113,12 +113,12 @@ fn every_boundary_of_one_script_is_safe() {
                 restart(&disk, random);
                 let log = open(&disk, &small_options(random), false)
                     .unwrap_or_else(|error| panic!("operation {operation}: {error}"));
-                driver.reopened(&log);
+                driver.check_recovered(&log);
                 // The recovered state must be durable, so it survives another failure.
                 disk.lose_power();
                 drop(log);
                 restart(&disk, random);
-                driver.reopened(&open(&disk, &small_options(random), false).unwrap());
+                driver.check_recovered(&open(&disk, &small_options(random), false).unwrap());
             }
         }
     });
@@ -126,7 +126,7 @@ fn every_boundary_of_one_script_is_safe() {
 
 /// A sync fails, the process restarts with what is in the page cache, and then power fails.
 #[test]
-fn what_is_opened_after_a_failed_sync_is_durable() {
+fn state_recovered_after_a_failed_sync_is_durable() {
     with_seeds(100, |random| {
         let disk = SimulatedDisk::new();
         let options = small_options(random);
@@ -147,9 +147,9 @@ fn what_is_opened_after_a_failed_sync_is_durable() {
         drop(log);
         disk.set_sync_error(false);
         disk.kill_processes();
-        driver.reopened(&open(&disk, &options, true).unwrap());
+        driver.check_recovered(&open(&disk, &options, true).unwrap());
         disk.lose_power();
         restart(&disk, random);
-        driver.reopened(&open(&disk, &options, true).unwrap());
+        driver.check_recovered(&open(&disk, &options, true).unwrap());
     });
 }

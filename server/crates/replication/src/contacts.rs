@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use metastore_consensus::{ConsensusStatus, PeerError};
-use metastore_proto::RequestError;
 use metastore_proto::etcdserverpb::StatusResponse;
+use metastore_proto::{MemberId, RequestError};
 use metastore_telemetry::log::Level;
 use metastore_telemetry::metrics::METRICS;
 use metastore_telemetry::recent::event;
@@ -31,7 +31,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(5);
 /// Tracks which peers are responsive, and since when.
 #[derive(Default)]
 pub struct Contacts {
-    members: Mutex<HashMap<u64, Contact>>,
+    members: Mutex<HashMap<MemberId, Contact>>,
     /// Notified on a ping from an inactive peer, which may have just started.
     inactive_peer_pinged: Notify,
 }
@@ -47,7 +47,7 @@ enum Contact {
 
 impl Contacts {
     /// How long `member` has been responsive, or `None` if it is not.
-    pub fn active_for(&self, member: u64) -> Option<Duration> {
+    pub fn active_for(&self, member: MemberId) -> Option<Duration> {
         match self.members.lock().get(&member) {
             Some(Contact::Active { since }) => Some(since.elapsed()),
             _ => None,
@@ -55,7 +55,7 @@ impl Contacts {
     }
 
     /// How long `member` has been unresponsive, or `None` if it is responsive or has not been pinged yet.
-    pub fn silent_for(&self, member: u64) -> Option<Duration> {
+    pub fn silent_for(&self, member: MemberId) -> Option<Duration> {
         match self.members.lock().get(&member) {
             Some(Contact::Inactive { since, .. }) => Some(since.elapsed()),
             _ => None,
@@ -63,13 +63,13 @@ impl Contacts {
     }
 
     /// Records a ping from `member`.
-    pub fn record_ping_from(&self, member: u64) {
+    pub fn record_ping_from(&self, member: MemberId) {
         if self.active_for(member).is_none() {
             self.inactive_peer_pinged.notify_one();
         }
     }
 
-    fn mark_active(&self, member: u64) {
+    fn mark_active(&self, member: MemberId) {
         let mut contacts = self.members.lock();
         if matches!(contacts.get(&member), Some(Contact::Active { .. })) {
             return;
@@ -85,7 +85,7 @@ impl Contacts {
         );
     }
 
-    fn mark_inactive(&self, local: u64, member: u64, error: &PeerError) {
+    fn mark_inactive(&self, local: MemberId, member: MemberId, error: &PeerError) {
         let now = Instant::now();
         let before = {
             let mut contacts = self.members.lock();
@@ -135,28 +135,28 @@ pub async fn run(replication: Arc<Replication>) {
         tokio::select! {
             () = tokio::time::sleep(INTERVAL) => {}
             () = replication.contacts.inactive_peer_pinged.notified() => {}
-            // The Raft membership changes before the directory does.
+            // The Raft membership changes before the member list does.
             Ok(_) = status.wait_for(|status| members_of(status) != members) => {}
         }
     }
 }
 
-fn members_of(status: &ConsensusStatus) -> BTreeSet<u64> {
+fn members_of(status: &ConsensusStatus) -> BTreeSet<MemberId> {
     status.voters.union(&status.learners).copied().collect()
 }
 
 impl Replication {
     /// Timeout for requesting a peer's status or version.
-    pub fn report_timeout(&self) -> Duration {
+    pub fn status_timeout(&self) -> Duration {
         2 * PING_TIMEOUT.max(self.election_timeout())
     }
 
     /// Fetches a peer's status.
     ///
     /// # Errors
-    /// [`RequestError::Unknown`] if the peer is unreachable, times out or returns an error.
-    pub async fn status_of(&self, member: u64) -> Result<StatusResponse, RequestError> {
-        let (call, timeout) = (PeerCall::Status as u32, self.report_timeout());
+    /// [`RequestError::Unknown`] if the peer is unreachable, times out or returns an error. Safe to retry.
+    pub async fn status_of(&self, member: MemberId) -> Result<StatusResponse, RequestError> {
+        let (call, timeout) = (PeerCall::Status as u32, self.status_timeout());
         let response = self.consensus.call_peer(member, call, Bytes::new(), timeout);
         let unreachable = |error: &dyn std::fmt::Display| RequestError::Unknown(error.to_string());
         let response = response.await.map_err(|error| unreachable(&error))?;
@@ -164,7 +164,7 @@ impl Replication {
     }
 }
 
-async fn ping(replication: &Replication, member: u64) {
+async fn ping(replication: &Replication, member: MemberId) {
     let started = Instant::now();
     let (call, timeout) = (PeerCall::Ping as u32, PING_TIMEOUT.max(replication.election_timeout()));
     let consensus = &replication.consensus;

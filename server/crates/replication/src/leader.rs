@@ -4,7 +4,7 @@ use std::future::Future;
 use std::time::Duration;
 
 use metastore_proto::error_text::EtcdError;
-use metastore_proto::{RequestError, Term};
+use metastore_proto::{MemberId, RequestError, Term};
 
 use super::peer_call::{LeaderCallError, LeaderOnlyRequest, PeerResponse};
 use super::{LEADER_RETRY_INTERVAL, Replication};
@@ -19,21 +19,21 @@ pub trait LeaderOnlyHandler<Req: LeaderOnlyRequest>: Sync {
 }
 
 /// The leader and its term.
-type Leadership = (Option<u64>, Term);
+type Leadership = (Option<MemberId>, Term);
 
 impl Replication {
     /// Sends a request to the leader, waiting for one to be elected if necessary. Retries after a leader change or a
-    /// lost response, so the leader may get the request twice. If this member is the leader, `host` handles it.
+    /// lost response, so the leader may get the request twice. If this member is the leader, `handler` serves it.
     ///
     /// # Errors
-    /// `NoLeader` or `Timeout` after `timeout`, `Stopped` on shutdown, or the error that the leader returned.
+    /// The leader's error. After `NoLeader` or `Timeout` (`timeout` expired) or `Stopped`, the outcome is unknown.
     pub async fn call_leader<Req: LeaderOnlyRequest>(
         &self,
         request: &Req,
-        host: &impl LeaderOnlyHandler<Req>,
+        handler: &impl LeaderOnlyHandler<Req>,
         timeout: Duration,
     ) -> Result<Req::Response, RequestError> {
-        match tokio::time::timeout(timeout, self.call_leader_with_retry(request, host)).await {
+        match tokio::time::timeout(timeout, self.call_leader_with_retry(request, handler)).await {
             Ok(response) => response,
             Err(_) if self.leader().is_none() => Err(EtcdError::NoLeader.into()),
             Err(_) => Err(EtcdError::Timeout.into()),
@@ -43,7 +43,7 @@ impl Replication {
     /// Waits until there is a leader.
     ///
     /// # Errors
-    /// `NoLeader` after `timeout`, or `Stopped` on shutdown.
+    /// `NoLeader` after `timeout`, which can be retried, or `Stopped` on shutdown.
     pub async fn wait_for_leader(&self, timeout: Duration) -> Result<(), EtcdError> {
         let mut status = self.watch_status();
         let elected = status.wait_for(|status| status.leader.is_some());
@@ -57,13 +57,13 @@ impl Replication {
     async fn call_leader_with_retry<Req: LeaderOnlyRequest>(
         &self,
         request: &Req,
-        host: &impl LeaderOnlyHandler<Req>,
+        handler: &impl LeaderOnlyHandler<Req>,
     ) -> Result<Req::Response, RequestError> {
         while !self.is_stopping() {
             let leadership = self.leadership();
             let response = async {
                 match leadership.0 {
-                    Some(leader) if leader == self.member_id => host.handle(request).await,
+                    Some(leader) if leader == self.member_id => handler.handle(request).await,
                     Some(leader) => self.call_member(leader, request).await,
                     None => std::future::pending().await,
                 }
@@ -88,7 +88,7 @@ impl Replication {
 
     async fn call_member<Req: LeaderOnlyRequest>(
         &self,
-        member: u64,
+        member: MemberId,
         request: &Req,
     ) -> Result<Req::Response, LeaderCallError> {
         let body = request.encode_to_vec().into();

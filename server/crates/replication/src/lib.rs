@@ -26,7 +26,7 @@ pub use metastore_consensus::completion::Mailbox;
 use metastore_consensus::state_machine::LogPosition;
 pub use metastore_consensus::{Consensus, ConsensusStatus, ReadIndexError};
 use metastore_proto::error_text::EtcdError;
-use metastore_proto::{LogIndex, Term};
+use metastore_proto::{LogIndex, MemberId, Term};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -44,7 +44,7 @@ pub const APPLY_BACKLOG_ENTRIES_MAX: u64 = 5000;
 /// The fixed part of etcd's `ReqTimeout`, which covers queueing, computation and disk I/O.
 const REQUEST_TIMEOUT_BASE: Duration = Duration::from_secs(5);
 /// How often a proposal that lost its leader checks whether a new term has started.
-const NEXT_TERM_INTERVAL: Duration = Duration::from_millis(5);
+const TERM_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Election timeouts without a leader after which the member reports it; etcd's `maxNoLeaderCnt`.
 pub const LEADERLESS_ELECTIONS_MAX: u32 = 3;
 /// Delay before retrying an unreachable leader.
@@ -70,7 +70,7 @@ pub struct ReplicationOptions {
 /// ```
 pub struct Replication {
     /// This member's id.
-    pub member_id: u64,
+    pub member_id: MemberId,
     /// The Raft node.
     pub consensus: Consensus,
     /// Peer health.
@@ -90,7 +90,7 @@ pub struct Replication {
 impl Replication {
     /// Wraps a running Raft node. `stopping` becomes true when the server shuts down.
     pub fn new(
-        member_id: u64,
+        member_id: MemberId,
         consensus: Consensus,
         options: ReplicationOptions,
         stopping: watch::Receiver<bool>,
@@ -125,7 +125,7 @@ impl Replication {
     }
 
     /// The leader, if there has been recent contact. Cheap.
-    pub fn leader(&self) -> Option<u64> {
+    pub fn leader(&self) -> Option<MemberId> {
         self.status.borrow().leader
     }
 
@@ -187,10 +187,10 @@ impl Replication {
         }
     }
 
-    /// Sleeps for `time`. Returns false, early, if the server is shutting down.
-    pub async fn sleep(&self, time: Duration) -> bool {
+    /// Sleeps for `duration`. Returns false, early, if the server is shutting down.
+    pub async fn sleep(&self, duration: Duration) -> bool {
         tokio::select! {
-            () = tokio::time::sleep(time) => true,
+            () = tokio::time::sleep(duration) => true,
             () = self.stopped() => false,
         }
     }
@@ -223,19 +223,19 @@ impl Replication {
     /// Waits until the entry at `index` has been applied locally.
     ///
     /// # Errors
-    /// [`EtcdError::Timeout`] after [`Self::request_timeout`].
+    /// [`EtcdError::Timeout`] after [`Self::request_timeout`]. Safe to retry.
     pub async fn wait_applied(&self, index: LogIndex) -> Result<(), EtcdError> {
         let applied = self.consensus.wait_applied(Some(LogPosition { term: 0, index: index.0 }));
         tokio::time::timeout(self.request_timeout(), applied).await.map_err(|_| EtcdError::Timeout)
     }
 
     /// How many read index requests have timed out.
-    pub fn unconfirmed_reads(&self) -> u64 {
+    pub fn read_index_timeouts(&self) -> u64 {
         self.unconfirmed_reads.timed_out()
     }
 
     /// How many of `members`, including this one, have been connected for `at_least`.
-    pub fn connected_since(&self, at_least: Duration, members: &BTreeSet<u64>) -> usize {
+    pub fn connected_since(&self, at_least: Duration, members: &BTreeSet<MemberId>) -> usize {
         members
             .iter()
             .filter(|id| {

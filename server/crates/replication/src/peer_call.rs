@@ -73,7 +73,7 @@ pub(crate) fn encode_proposal(term: Term, command: &Bytes) -> Bytes {
 /// Decodes a forwarded proposal into its term and command.
 ///
 /// # Errors
-/// A message if the body is shorter than the 8-byte term.
+/// `TryGetError` if the body is shorter than the 8-byte term. Reject the call.
 pub fn decode_proposal(mut body: Bytes) -> Result<(Term, Bytes), bytes::TryGetError> {
     Ok((Term(body.try_get_u64()?), body))
 }
@@ -205,7 +205,7 @@ impl PeerResponse {
     /// Decodes a response.
     ///
     /// # Errors
-    /// The error that the peer returned, or [`RequestError::Unknown`] if the response is malformed.
+    /// [`LeaderCallError::NotLeader`]: retry. `Failed` holds the peer's error, or `Unknown` for a malformed response.
     pub fn read<T: Message + Default>(response: Bytes) -> Result<T, LeaderCallError> {
         let unreadable = |error: prost::DecodeError| {
             RequestError::Unknown(format!("another member's response: {error}"))

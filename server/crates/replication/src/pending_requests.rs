@@ -9,21 +9,21 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use metastore_consensus::completion::{self, Receiver, Sender};
 use parking_lot::Mutex;
 
-/// Pending requests by ID. `A` is the result of applying a command.
-pub struct PendingRequests<A> {
-    waiting: Mutex<HashMap<u64, Sender<A>>>,
+/// Pending requests by ID. `T` is the result of applying a command.
+pub struct PendingRequests<T> {
+    waiting: Mutex<HashMap<u64, Sender<T>>>,
     next_id: AtomicU64,
 }
 
 /// A request waiting for its result. Dropping it unregisters the request.
-pub struct PendingRequest<'a, A> {
-    table: &'a PendingRequests<A>,
+pub struct PendingRequest<'a, T> {
+    table: &'a PendingRequests<T>,
     id: u64,
-    receiver: Receiver<A>,
+    receiver: Receiver<T>,
     is_completed: bool,
 }
 
-impl<A> PendingRequests<A> {
+impl<T> PendingRequests<T> {
     /// Creates an empty table with IDs starting at `seed`, so that entries proposed before a restart are not mistaken
     /// for current requests.
     pub fn new(seed: u64) -> Self {
@@ -31,7 +31,7 @@ impl<A> PendingRequests<A> {
     }
 
     /// Registers a request under a new ID.
-    pub fn register(&self) -> PendingRequest<'_, A> {
+    pub fn register(&self) -> PendingRequest<'_, T> {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let (sender, receiver) = completion::channel();
         self.waiting.lock().insert(id, sender);
@@ -39,7 +39,7 @@ impl<A> PendingRequests<A> {
     }
 
     /// Completes the request with this ID, if it is still pending.
-    pub fn complete(&self, id: u64, response: A) {
+    pub fn complete(&self, id: u64, response: T) {
         let sender = self.waiting.lock().remove(&id);
         if let Some(sender) = sender {
             sender.send(response);
@@ -47,21 +47,21 @@ impl<A> PendingRequests<A> {
     }
 }
 
-impl<A> PendingRequest<'_, A> {
+impl<T> PendingRequest<'_, T> {
     /// The request's ID, unique on this member.
     pub const fn id(&self) -> u64 {
         self.id
     }
 
     /// Waits until the command is applied locally and returns the result, or `None` on shutdown.
-    pub async fn wait(&mut self) -> Option<A> {
+    pub async fn wait(&mut self) -> Option<T> {
         let response = (&mut self.receiver).await.ok();
         self.is_completed = true;
         response
     }
 }
 
-impl<A> Drop for PendingRequest<'_, A> {
+impl<T> Drop for PendingRequest<'_, T> {
     fn drop(&mut self) {
         if !self.is_completed {
             self.table.waiting.lock().remove(&self.id);

@@ -6,7 +6,7 @@ use metastore_proto::error_text::EtcdError;
 use metastore_telemetry::metrics::{METRICS, RequestKind};
 use tokio::time::Instant;
 
-use super::submit::ProposalCount;
+use super::submit::ProposalMetricsGuard;
 use super::{APPLY_BACKLOG_ENTRIES_MAX, Replication};
 
 impl Replication {
@@ -29,18 +29,19 @@ impl Replication {
     /// backpressure, metrics and timeout errors of a proposal of that `kind`.
     ///
     /// # Errors
-    /// `RequestTooManyRequests` under backpressure, `NotProposed` without a leader, a timeout error, or `Stopped`.
+    /// `RequestTooManyRequests` under backpressure, `NotProposed` without a leader, a timeout error, or `Stopped`. All are
+    /// safe to retry.
     pub async fn linearize_as_proposal(&self, kind: RequestKind) -> Result<(), RequestError> {
         self.check_backlog(APPLY_BACKLOG_ENTRIES_MAX)?;
         let started = Instant::now();
-        let count = ProposalCount::start();
+        let metrics = ProposalMetricsGuard::start();
         let attempt = self.confirm_with_any_leader();
         let result = match tokio::time::timeout(self.request_timeout(), attempt).await {
             Ok(result) => result.map_err(RequestError::from),
             Err(_) if self.leader().is_none() => Err(RequestError::NotProposed),
             Err(_) => Err(self.timeout_error(started).into()),
         };
-        let result = count.end(result);
+        let result = metrics.finish(result);
         METRICS.request_duration.observe(kind, result.is_ok(), started.elapsed().as_secs_f64());
         result
     }
@@ -48,7 +49,7 @@ impl Replication {
     /// Like [`Replication::linearize`], but retries after a leader change.
     ///
     /// # Errors
-    /// `Timeout` after the request timeout, or `Stopped` on shutdown.
+    /// `Timeout` after the request timeout, which can be retried, or `Stopped` on shutdown.
     pub async fn catch_up_with_leader(&self) -> Result<(), EtcdError> {
         tokio::time::timeout(self.request_timeout(), self.confirm_with_any_leader())
             .await

@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use futures::FutureExt;
 use metastore_consensus::{AppliedTerm, ProposeError};
-use metastore_proto::RequestError;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::internal::{Command, command::Request};
+use metastore_proto::{MemberId, RequestError};
 use metastore_telemetry::metrics::METRICS;
 use metastore_telemetry::traces;
 use prost::Message;
@@ -15,26 +15,26 @@ use tokio::time::Instant;
 
 use super::peer_call::encode_proposal;
 use super::pending_requests::PendingRequest;
-use super::{NEXT_TERM_INTERVAL, PeerCall, ProposeResponse, Replication, command_size};
+use super::{PeerCall, ProposeResponse, Replication, TERM_POLL_INTERVAL, command_size};
 
 /// A guard that maintains the metrics for pending and failed proposals.
-pub(crate) struct ProposalCount {
+pub(crate) struct ProposalMetricsGuard {
     succeeded: bool,
 }
 
-impl ProposalCount {
+impl ProposalMetricsGuard {
     pub(crate) fn start() -> Self {
         METRICS.proposals_pending.inc();
         Self { succeeded: false }
     }
 
-    pub(crate) fn end<T, E>(mut self, result: Result<T, E>) -> Result<T, E> {
+    pub(crate) fn finish<T, E>(mut self, result: Result<T, E>) -> Result<T, E> {
         self.succeeded = result.is_ok();
         result
     }
 }
 
-impl Drop for ProposalCount {
+impl Drop for ProposalMetricsGuard {
     fn drop(&mut self) {
         METRICS.proposals_pending.dec();
         if !self.succeeded {
@@ -48,16 +48,16 @@ impl Replication {
     /// and 0 for the member's own commands.
     ///
     /// # Errors
-    /// [`EtcdError::RequestTooLarge`] if the command exceeds `--max-request-bytes`.
-    pub fn encode<A>(
+    /// [`EtcdError::RequestTooLarge`] if the command exceeds `--max-request-bytes`. Return it to the client.
+    pub fn encode<T>(
         &self,
         request: Request,
-        pending: &PendingRequest<'_, A>,
+        pending: &PendingRequest<'_, T>,
         username: &str,
         auth_revision: u64,
     ) -> Result<Bytes, EtcdError> {
         let mut command = Command {
-            origin_member: self.member_id,
+            origin_member: self.member_id.0,
             request_id: pending.id(),
             username: username.to_owned(),
             auth_revision,
@@ -83,19 +83,19 @@ impl Replication {
     /// # Errors
     /// `NotProposed` if no leader accepted it in time, which is safe to retry. After a timeout error or `Stopped`, the
     /// outcome is unknown.
-    pub async fn submit<A>(
+    pub async fn submit<T>(
         &self,
         command: Bytes,
-        pending: PendingRequest<'_, A>,
+        pending: PendingRequest<'_, T>,
         started: Instant,
-    ) -> Result<A, RequestError> {
-        let count = ProposalCount::start();
+    ) -> Result<T, RequestError> {
+        let metrics = ProposalMetricsGuard::start();
         let in_flight = AtomicBool::new(false);
         let result = self.submit_with_retry(command, pending, &in_flight);
         match tokio::time::timeout(self.request_timeout(), result).await {
             Ok(result) => {
                 traces::event("Receive raft result");
-                Ok(count.end(result)?)
+                Ok(metrics.finish(result)?)
             }
             Err(_) if !in_flight.load(Ordering::Relaxed) => Err(RequestError::NotProposed),
             Err(_) => Err(self.timeout_error(started).into()),
@@ -107,11 +107,11 @@ impl Replication {
     ///
     /// # Errors
     /// [`EtcdError::Stopped`] on shutdown. The outcome is unknown.
-    pub async fn submit_without_timeout<A>(
+    pub async fn submit_without_timeout<T>(
         &self,
         command: Bytes,
-        pending: PendingRequest<'_, A>,
-    ) -> Result<A, EtcdError> {
+        pending: PendingRequest<'_, T>,
+    ) -> Result<T, EtcdError> {
         let in_flight = AtomicBool::new(false);
         tokio::select! {
             result = self.submit_with_retry(command, pending, &in_flight) => result,
@@ -119,12 +119,12 @@ impl Replication {
         }
     }
 
-    async fn submit_with_retry<A>(
+    async fn submit_with_retry<T>(
         &self,
         command: Bytes,
-        mut pending: PendingRequest<'_, A>,
+        mut pending: PendingRequest<'_, T>,
         in_flight: &AtomicBool,
-    ) -> Result<A, EtcdError> {
+    ) -> Result<T, EtcdError> {
         loop {
             in_flight.store(true, Ordering::Relaxed);
             traces::event("Send raft proposal");
@@ -168,14 +168,14 @@ impl Replication {
     ///
     /// Terms never decrease along the log, so once an entry of a later term is applied, no more entries of `sent.term`
     /// can follow. A snapshot proves nothing: it may contain the command, whose result then never arrives.
-    async fn wait_applied_or_dropped<A>(
+    async fn wait_applied_or_dropped<T>(
         &self,
         sent: AppliedTerm,
-        pending: &mut PendingRequest<'_, A>,
-    ) -> Option<Option<A>> {
+        pending: &mut PendingRequest<'_, T>,
+    ) -> Option<Option<T>> {
         let dropped = async {
             while !self.consensus.applied_term().is_after(sent) {
-                tokio::time::sleep(NEXT_TERM_INTERVAL).await;
+                tokio::time::sleep(TERM_POLL_INTERVAL).await;
             }
         };
         tokio::select! {
@@ -187,12 +187,12 @@ impl Replication {
     }
 
     /// Sends a command to the leader.
-    async fn forward<A>(
+    async fn forward<T>(
         &self,
-        leader: u64,
+        leader: MemberId,
         command: &Bytes,
-        pending: &mut PendingRequest<'_, A>,
-    ) -> Forwarded<A> {
+        pending: &mut PendingRequest<'_, T>,
+    ) -> Forwarded<T> {
         let sent = self.consensus.applied_term().with_term(self.term());
         let call = self.consensus.call_peer(
             leader,
@@ -213,9 +213,9 @@ impl Replication {
 }
 
 /// Result of sending a command to the leader.
-enum Forwarded<A> {
+enum Forwarded<T> {
     /// The command was applied locally. `None` means that the server is shutting down.
-    Applied(Option<A>),
+    Applied(Option<T>),
     /// The leader accepted and committed it.
     Accepted,
     /// The leader definitely did not accept it.

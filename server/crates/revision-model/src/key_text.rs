@@ -15,7 +15,7 @@ const ENCODED: &AsciiSet =
 /// Decodes a percent-encoded key.
 ///
 /// # Errors
-/// If a percent sign is not followed by two hexadecimal digits.
+/// [`InvalidEscape`] for a malformed escape sequence. Reject the input.
 pub fn decode(text: &str) -> Result<Bytes, InvalidEscape> {
     let bytes = text.as_bytes();
     for (at, _) in text.match_indices('%') {

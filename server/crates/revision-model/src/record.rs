@@ -11,7 +11,7 @@ const FORMAT: u8 = 1;
 const FLAG_TOMBSTONE: u8 = 1;
 const FLAG_INLINE: u8 = 2;
 
-/// A stored record could not be decoded.
+/// A stored record could not be decoded. Treat it as corruption: retrying does not help.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "a stored {what} is damaged ({bytes} bytes): replace this member, or restore a snapshot; keep its data directory \

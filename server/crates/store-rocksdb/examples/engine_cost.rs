@@ -146,7 +146,7 @@ impl Bench {
         })?;
         let pages = 1000;
         measure(
-            &format!("{state}: key of a page of {PAGE_KEYS}"),
+            &format!("{state}: per key, page of {PAGE_KEYS}"),
             pages * PAGE_KEYS as u64,
             || {
                 for _ in 0..pages {
@@ -172,7 +172,7 @@ impl Bench {
         )?;
         let mut records = 0;
         let end = Revision::new(i64::MAX, 0);
-        measure(&format!("{state}: record of the whole history"), self.revision as u64, || {
+        measure(&format!("{state}: per record, history scan"), self.revision as u64, || {
             self.engine.scan_revisions(Revision::NONE, end, &mut |_, _, _| {
                 records += 1;
                 ControlFlow::Continue(())
@@ -218,8 +218,8 @@ impl Bench {
     /// Half random, half zero: compresses to about a half, as much real data does.
     fn value(&mut self) -> Bytes {
         let mut value = vec![0; VALUE_BYTES];
-        for eight in value[..VALUE_BYTES / 2].chunks_mut(8) {
-            eight.copy_from_slice(&self.next_random().to_le_bytes());
+        for word in value[..VALUE_BYTES / 2].chunks_mut(8) {
+            word.copy_from_slice(&self.next_random().to_le_bytes());
         }
         value.into()
     }

@@ -97,7 +97,7 @@ enum SegmentEnd {
     /// There may be more rows after this key.
     Full(Vec<u8>),
     /// See [`ScanMode::Limited`].
-    GaveUp,
+    SkipLimitReached,
 }
 
 /// Receives a raw key and value. `Break` ends the scan.
@@ -140,11 +140,6 @@ impl RocksDbEngine {
         self
     }
 
-    /// The directory of the database.
-    pub fn directory(&self) -> &Path {
-        &self.directory
-    }
-
     /// How many flushes and compactions have failed since the database was opened.
     fn background_errors(&self) -> u64 {
         self.property(properties::BACKGROUND_ERRORS).unwrap_or(0)
@@ -153,7 +148,7 @@ impl RocksDbEngine {
     /// The engine's current memory usage.
     ///
     /// # Errors
-    /// [`EngineError`] if a RocksDB property cannot be read.
+    /// [`EngineError`] if a RocksDB property cannot be read. Safe to retry.
     pub fn memory_use(&self) -> Result<MemoryUse, EngineError> {
         Ok(MemoryUse {
             memtables: self.sum(properties::CUR_SIZE_ALL_MEM_TABLES)?,
@@ -243,7 +238,7 @@ impl RocksDbEngine {
             let end = self.scan_segment(mode, fill_cache, family, bounds, direction, visit)?;
             match (end, direction) {
                 (SegmentEnd::Done, _) => break,
-                (SegmentEnd::GaveUp, _) => return Ok(false),
+                (SegmentEnd::SkipLimitReached, _) => return Ok(false),
                 (SegmentEnd::Full(mut last), Direction::Forward) => {
                     last.push(0);
                     lower = last;
@@ -290,7 +285,7 @@ impl RocksDbEngine {
                 match (iterator.status(), mode) {
                     (Ok(()), _) => break SegmentEnd::Done,
                     (Err(error), ScanMode::Limited(_)) if error.kind() == ErrorKind::Incomplete => {
-                        break SegmentEnd::GaveUp;
+                        break SegmentEnd::SkipLimitReached;
                     }
                     (Err(error), _) => return Err(self.failed("scanning")(error)),
                 }
@@ -307,7 +302,7 @@ impl RocksDbEngine {
                 && visited.is_multiple_of(SKIPPED_CHECK_ROWS)
                 && skipped() > skipped_max + visited as u64
             {
-                break SegmentEnd::GaveUp;
+                break SegmentEnd::SkipLimitReached;
             }
             match direction {
                 Direction::Forward => iterator.next(),
@@ -553,18 +548,18 @@ impl Engine for RocksDbEngine {
             return Ok(());
         }
         let deleted = batch.latest.iter().filter(|(_, row)| row.is_none());
-        let deleted = SlowRange::of_removals(LATEST, deleted.map(|(key, _)| &key[..]));
+        let deleted = SlowRange::of_deletions(LATEST, deleted.map(|(key, _)| &key[..]));
         let detached =
             batch.rows.iter().filter(|(table, _, row)| *table == Table::LeaseKeys && row.is_none());
         let detached =
-            SlowRange::of_removals(Table::LeaseKeys.name(), detached.map(|(_, key, _)| &key[..]));
+            SlowRange::of_deletions(Table::LeaseKeys.name(), detached.map(|(_, key, _)| &key[..]));
         let batch = self.translate(batch);
         let bytes = batch.size_in_bytes() as u64;
         self.reclaimer.admit_write(bytes)?;
         self.db.write_opt(batch, &self.write_options).map_err(self.failed("writing"))?;
         self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
         for range in deleted.into_iter().chain(detached) {
-            self.reclaimer.record_removals(range);
+            self.reclaimer.record_deletions(range);
         }
         Ok(())
     }

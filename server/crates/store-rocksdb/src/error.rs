@@ -35,7 +35,7 @@ fn advice(text: &str) -> String {
          log); mount it writable"
             .into()
     } else if has("Permission denied") || has("Operation not permitted") {
-        "the files belong to another user, or the directory forbids writing; give them to the user \
+        "the files belong to another user, or the directory is not writable; chown them to the user \
          that runs MetaStore"
             .into()
     } else if has("No space left on device") || has("Disk quota exceeded") {
@@ -79,7 +79,7 @@ mod tests {
                 "IO error: While open a file for appending: /d/1.log: Read-only file system",
                 "mount it writable",
             ),
-            ("IO error: While mkdir if missing: /d: Permission denied", "give them to the user"),
+            ("IO error: While mkdir if missing: /d: Permission denied", "chown them to the user"),
             (
                 "IO error: No space left on device: While appending to file: /d/9.sst: No space left on device",
                 "free or add space",

@@ -98,13 +98,13 @@ pub fn remove_directory_slowly(directory: &Path) -> io::Result<()> {
         if let Some(file) = file
             && file.metadata()?.nlink() == 0
         {
-            shrink(&file, metadata.len())?;
+            truncate_gradually(&file, metadata.len())?;
         }
     }
     fs::remove_dir(directory)
 }
 
-fn shrink(file: &File, mut bytes: u64) -> io::Result<()> {
+fn truncate_gradually(file: &File, mut bytes: u64) -> io::Result<()> {
     while bytes > STEP_BYTES {
         bytes -= STEP_BYTES;
         file.set_len(bytes)?;

@@ -138,7 +138,7 @@ pub(crate) fn read_row(
         .map_err(failed)?;
     let family = db
         .cf_handle(table.name())
-        .expect("a database is opened with the column families that were asked for");
+        .expect("a database is opened with the requested column families");
     let row = db.get_cf(family, key).map_err(failed)?;
     Ok(row.map(Bytes::from))
 }
@@ -154,7 +154,7 @@ fn read_only_options() -> Options {
 /// `throttle` is called with the size of each row. Read-only.
 ///
 /// # Errors
-/// [`EngineError::Corrupt`] if a file is corrupt, missing or unreadable.
+/// [`EngineError::Corrupt`] if a file is corrupt, missing or unreadable: discard the checkpoint.
 pub fn verify_checkpoint(
     directory: &Path,
     table: Table,
@@ -224,7 +224,7 @@ fn open_database(
     directory: &Path,
     options: &RocksDbSettings,
     new: bool,
-    more_families: &[&String],
+    extra_families: &[&String],
 ) -> Result<DB, EngineError> {
     let mut database = options.database.clone();
     database.create_if_missing(new);
@@ -232,7 +232,7 @@ fn open_database(
     let failed = |error| open_failed(directory, &error);
     let mut families = options.column_families().map_err(failed)?;
     let more = |name: &&String| ColumnFamilyDescriptor::new(*name, Options::default());
-    families.extend(more_families.iter().map(more));
+    families.extend(extra_families.iter().map(more));
     DB::open_cf_descriptors(&database, directory, families).map_err(failed)
 }
 
@@ -281,7 +281,6 @@ fn foreign(directory: &Path, families: &BTreeSet<String>) -> EngineError {
     ))
 }
 
-/// Fsyncs a directory.
 pub(crate) fn sync_directory(directory: &Path) -> Result<(), EngineError> {
     fs::File::open(directory)
         .and_then(|file| file.sync_all())

@@ -26,7 +26,7 @@ const MEMTABLE_SHARE_PERCENT: usize = 60;
 const MEMTABLES_BYTES_MAX: usize = 48 * MEBIBYTE;
 /// One generation of memtables is flushed while the next fills. Both large tables fill at about the same rate, so each
 /// memtable ends up with a quarter of the budget.
-const MEMTABLES_AT_ONCE: usize = 2;
+const MEMTABLE_GENERATIONS: usize = 2;
 /// Well below the usual soft limit of 1024 file descriptors, to leave room for sockets.
 const OPEN_FILES_MAX: i32 = 512;
 /// Gives the filters a false positive rate of 1%.
@@ -152,7 +152,7 @@ impl RocksDbOptions {
             database,
             cache,
             slack_bytes: memtables_bytes as u64,
-            memtable_bytes: memtables_bytes / MEMTABLES_AT_ONCE,
+            memtable_bytes: memtables_bytes / MEMTABLE_GENERATIONS,
         }
     }
 }

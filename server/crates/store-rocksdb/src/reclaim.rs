@@ -29,9 +29,9 @@ const FLUSH_COST: u64 = 500_000;
 /// A compaction rewrites this many bytes in the time that a scan takes to skip one entry.
 const BYTES_PER_SKIPPED_ENTRY: u64 = 16;
 /// A batch that deletes this many rows of a table is recorded as a slow range right away.
-const BULK_REMOVAL_ROWS: u64 = 1024;
+const BULK_DELETION_ROWS: u64 = 1024;
 /// Each row of such a batch counts as this many skipped entries.
-const SKIPPED_PER_REMOVED_ROW: u64 = 16;
+const SKIPPED_PER_DELETED_ROW: u64 = 16;
 /// The number of ranges tracked. The one with the least waste is evicted.
 const SLOW_RANGES_MAX: usize = 64;
 
@@ -60,13 +60,13 @@ pub(crate) struct SlowRange {
 
 impl SlowRange {
     /// The range of the keys that a batch deletes, if it is a bulk deletion.
-    pub(crate) fn of_removals<'a>(
+    pub(crate) fn of_deletions<'a>(
         family: &'static str,
         keys: impl Iterator<Item = &'a [u8]> + Clone,
     ) -> Option<Self> {
-        let rows = Some(keys.clone().count() as u64).filter(|rows| *rows >= BULK_REMOVAL_ROWS)?;
+        let rows = Some(keys.clone().count() as u64).filter(|rows| *rows >= BULK_DELETION_ROWS)?;
         let (lower, upper) = (keys.clone().min()?.to_vec(), keys.max().map(Vec::from));
-        Some(Self { family, lower, upper, skipped: rows * SKIPPED_PER_REMOVED_ROW })
+        Some(Self { family, lower, upper, skipped: rows * SKIPPED_PER_DELETED_ROW })
     }
 
     fn overlaps(&self, family: &str, lower: &[u8], upper: Option<&[u8]>) -> bool {
@@ -88,7 +88,7 @@ struct Space {
 impl Space {
     /// Returns `None` if files of this size need no compaction. Otherwise returns how many bytes may be written
     /// unthrottled while it runs.
-    fn room_while_compacting(self, file_bytes: u64) -> Option<u64> {
+    fn compaction_headroom(self, file_bytes: u64) -> Option<u64> {
         let Self { logical, peak, free, slack } = self;
         // Allow as much garbage as data, and less on a nearly full disk. Below a quarter, a compaction would rewrite
         // too much for what it frees.
@@ -108,7 +108,7 @@ const fn fits(output_bytes: u64, free_bytes: u64) -> bool {
 pub(crate) struct Reclaimer {
     state: Arc<State>,
     thread: Option<JoinHandle<()>>,
-    last_removals: Mutex<Option<(SlowRange, Instant)>>,
+    last_deletions: Mutex<Option<(SlowRange, Instant)>>,
 }
 
 struct State {
@@ -158,7 +158,7 @@ impl Reclaimer {
         let thread = thread::Builder::new().name("reclaim".into()).spawn(run);
         let thread =
             thread.map_err(|error| io_failed("starting a thread for", directory, error))?;
-        Ok(Self { state, thread: Some(thread), last_removals: Mutex::default() })
+        Ok(Self { state, thread: Some(thread), last_deletions: Mutex::default() })
     }
 
     /// Records that a scan of `lower..=upper` visited `visited` rows while [`skipped_entries`] grew by `skipped`.
@@ -182,8 +182,8 @@ impl Reclaimer {
     }
 
     /// Records a bulk deletion. A large one arrives in ascending chunks, so this extends the previous range.
-    pub(crate) fn record_removals(&self, mut new: SlowRange) {
-        let previous = self.last_removals.lock().replace((new.clone(), Instant::now()));
+    pub(crate) fn record_deletions(&self, mut new: SlowRange) {
+        let previous = self.last_deletions.lock().replace((new.clone(), Instant::now()));
         if let Some((SlowRange { family, upper: Some(upper), .. }, time)) = previous
             && family == new.family
             && time.elapsed() < POLL_INTERVAL
@@ -226,10 +226,10 @@ impl Reclaimer {
         if written / state.slack_bytes != (written + bytes) / state.slack_bytes {
             state.notify();
         }
-        let is_slowed = || written >= state.backpressure_from.load(Ordering::Relaxed);
-        if is_slowed() {
+        let is_throttled = || written >= state.backpressure_from.load(Ordering::Relaxed);
+        if is_throttled() {
             let delay = Duration::from_secs_f64(bytes as f64 / BACKPRESSURE_BYTES_PER_SECOND);
-            state.wait_while(delay, is_slowed);
+            state.wait_while(delay, is_throttled);
         }
         state.failure.get().map_or(Ok(()), |failure| {
             Err(operation_failed("reclaiming space", &state.directory, failure))
@@ -300,7 +300,7 @@ impl State {
                 bytes.map(Option::unwrap_or_default)
             };
             let before = file_bytes()?;
-            let Some(room) = space.room_while_compacting(before) else { continue };
+            let Some(room) = space.compaction_headroom(before) else { continue };
             let written = self.written_bytes.load(Ordering::Relaxed);
             self.backpressure_from.store(written + room, Ordering::Relaxed);
             self.compact(family, None, None);
@@ -360,19 +360,19 @@ mod tests {
     #[test]
     fn no_compaction_begins_that_would_fill_the_disk() {
         let full = Space { logical: 1000, peak: 2000, free: 500, slack: 50 };
-        assert_eq!(full.room_while_compacting(2000), None);
-        assert!(Space { logical: 300, ..full }.room_while_compacting(2000).is_some());
+        assert_eq!(full.compaction_headroom(2000), None);
+        assert!(Space { logical: 300, ..full }.compaction_headroom(2000).is_some());
     }
 
     #[test]
     fn files_are_bounded_by_the_logical_size_and_more_tightly_on_a_filling_disk() {
         let roomy = Space { logical: 1000, peak: 1200, free: 100_000, slack: 50 };
-        assert_eq!(roomy.room_while_compacting(2050), None);
-        assert_eq!(roomy.room_while_compacting(2051), Some(1599));
-        assert_eq!(roomy.room_while_compacting(4000), Some(0));
+        assert_eq!(roomy.compaction_headroom(2050), None);
+        assert_eq!(roomy.compaction_headroom(2051), Some(1599));
+        assert_eq!(roomy.compaction_headroom(4000), Some(0));
         let filling = Space { free: 2000, ..roomy };
-        assert_eq!(filling.room_while_compacting(1550), None);
-        assert_eq!(filling.room_while_compacting(1551), Some(500));
+        assert_eq!(filling.compaction_headroom(1550), None);
+        assert_eq!(filling.compaction_headroom(1551), Some(500));
     }
 
     #[test]

@@ -107,7 +107,7 @@ fn a_checkpoint_is_consistent_despite_concurrent_writes() {
                 engine.write(numbered_batch(number)).expect("the batch is written");
             }
         });
-        let stop_at_the_end = StopWriter(&stop);
+        let stop_guard = StopWriter(&stop);
         for copy in 0..5 {
             let into = directory.path().join(format!("copy-{copy}"));
             // Read only one table: the counters of several could differ while the writer is running.
@@ -123,7 +123,7 @@ fn a_checkpoint_is_consistent_despite_concurrent_writes() {
             numbered_model(recovered).assert_equals(&copy);
             before = recovered;
         }
-        drop(stop_at_the_end);
+        drop(stop_guard);
     });
     assert!(before > 0, "the copies were empty");
 }

@@ -166,7 +166,7 @@ fn alter(directory: &Path, change: impl FnOnce(&mut DB)) {
     db.flush().expect("it is flushed");
 }
 
-fn write_later_format(db: &mut DB) {
+fn write_newer_format(db: &mut DB) {
     write_format(db, 4);
 }
 
@@ -177,7 +177,7 @@ fn write_format(db: &DB, format: u32) {
 #[test]
 fn a_newer_format_is_rejected() {
     let (_parent, directory) = filled();
-    alter(&directory, write_later_format);
+    alter(&directory, write_newer_format);
     assert_contains(&open_error(&directory), &["format 4", "reads format 3", "newer version"]);
 }
 
@@ -185,7 +185,7 @@ fn a_newer_format_is_rejected() {
 fn a_newer_format_with_more_tables_is_rejected() {
     let (_parent, directory) = filled();
     alter(&directory, |db| {
-        write_later_format(db);
+        write_newer_format(db);
         db.create_cf("version_index", &Options::default()).expect("it is created");
     });
     assert_contains(&open_error(&directory), &["format 4", "newer version"]);
@@ -215,7 +215,9 @@ fn migration_builds_the_history_index_and_removes_leaked_rows() {
     assert!(expected.0.iter().all(|rows| !rows.is_empty()));
     let leaked = LatestRow { tombstone: true, ..common::latest_row(Revision::new(2, 0), b"") };
     let latest_rows = vec![("leaked".into(), Some(leaked))];
-    engine.write(WriteBatch { latest: latest_rows, ..WriteBatch::default() }).expect("it works");
+    engine
+        .write(WriteBatch { latest: latest_rows, ..WriteBatch::default() })
+        .expect("the engine works");
     drop(engine);
     alter(directory, |db| {
         db.drop_cf("versions").expect("it is dropped");

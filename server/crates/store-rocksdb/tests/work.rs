@@ -169,7 +169,7 @@ fn on_both_engines(test: impl Fn(&Counting, Store)) {
 }
 
 /// How much one of RocksDB's thread-local perf counters grows during `action`.
-fn growth_of(metric: PerfMetric, action: impl FnOnce()) -> u64 {
+fn counter_delta(metric: PerfMetric, action: impl FnOnce()) -> u64 {
     let before = PerfContext::default().metric(metric);
     action();
     PerfContext::default().metric(metric) - before
@@ -183,7 +183,6 @@ fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     }
 }
 
-/// Bytes that do not compress.
 fn incompressible(length: usize) -> Vec<u8> {
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;
     let next = || {
@@ -364,7 +363,7 @@ fn the_hash_of_an_uncompacted_history_reads_it_once() {
 fn a_large_delete_does_not_load_all_values_for_watchers() {
     on_both_engines(|engine, mut store| {
         store.put_all("pod", 0..100, &[0; 64 << 10]);
-        store.reader.want_previous(true);
+        store.reader.set_preload_prev_kv(true);
         let (committed, work) = engine.measure(|| store.delete_prefix("pod"));
         assert!(work.record_bytes < 1200 << 10, "{work:?}");
         let events = &committed.events[0].events;
@@ -441,7 +440,7 @@ fn a_read_with_a_budget_gives_up_early() {
 }
 
 #[test]
-fn tombstones_that_scans_step_over_are_compacted_without_client_writes() {
+fn tombstones_that_slow_scans_are_compacted_without_client_writes() {
     const KEYS: usize = 5000;
     let directory = tempfile::tempdir().unwrap();
     let mut store = Store::open(rocksdb(directory.path()));
@@ -455,7 +454,7 @@ fn tombstones_that_scans_step_over_are_compacted_without_client_writes() {
     }];
     assert_eq!(reader.try_range(&first).unwrap(), None, "tombstones count for the budget");
     for scan in scans {
-        let skipped = || growth_of(PerfMetric::InternalDeleteSkippedCount, scan);
+        let skipped = || counter_delta(PerfMetric::InternalDeleteSkippedCount, scan);
         assert_eq!(skipped(), KEYS as u64);
         eventually("the scan skips nothing", || skipped() == 0);
     }
@@ -472,13 +471,13 @@ fn small_values_are_read_without_their_large_neighbours() {
     }
     store.reader.engine().flush().unwrap();
     let read = || assert_eq!(store.reader.range(&list("small")).unwrap().kvs.len(), 20);
-    let bytes = growth_of(PerfMetric::BlockReadByte, read);
+    let bytes = counter_delta(PerfMetric::BlockReadByte, read);
     assert!((20 * 2048..20 * 4096).contains(&bytes), "{bytes}");
-    assert_eq!(growth_of(PerfMetric::BlockReadByte, read), 0, "the blocks are cached");
+    assert_eq!(counter_delta(PerfMetric::BlockReadByte, read), 0, "the blocks are cached");
 }
 
 #[test]
-fn the_files_of_compacted_large_values_shrink_by_themselves() {
+fn the_space_of_compacted_large_values_is_reclaimed_automatically() {
     const MEMORY_BYTES: usize = 16 << 20;
     let directory = tempfile::tempdir().unwrap();
     let options = RocksDbOptions { memory_bytes: MEMORY_BYTES, ..RocksDbOptions::default() };
@@ -494,7 +493,7 @@ fn the_files_of_compacted_large_values_shrink_by_themselves() {
 }
 
 #[test]
-fn a_defragmentation_rewrites_only_tables_with_garbage_and_all_files_are_in_the_size() {
+fn defragmentation_skips_clean_tables_and_the_size_covers_all_files() {
     let directory = tempfile::tempdir().unwrap();
     let mut store = Store::open(rocksdb(directory.path()));
     let engine = store.reader.engine();

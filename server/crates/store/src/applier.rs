@@ -21,7 +21,7 @@ use metastore_revision_model::{KeyRange, LatestRow, Revision, RevisionRecord};
 
 use crate::counters::UncommittedCounts;
 use crate::encoding::{self, Fields};
-use crate::engine::{Direction, EngineError, RowParts, SharedEngine, Table, WriteBatch};
+use crate::engine::{Direction, EngineError, RowParts, Table, WriteBatch};
 use crate::garbage::record_bytes;
 use crate::history_index;
 use crate::key_counts::{BLOCK_KEYS, BlockChanges, KeyCounts, SPLIT_KEYS, count_keys};
@@ -63,7 +63,7 @@ pub struct Applier {
     previous_bytes_left: usize,
     /// See [`Committed::counts_rebuilt`].
     counts_rebuilt: bool,
-    pub(crate) tally: UncommittedCounts,
+    pub(crate) op_counts: UncommittedCounts,
 }
 
 /// The changes of the current command. They share one main revision.
@@ -136,14 +136,14 @@ impl Applier {
             absent: HashSet::new(),
             previous_bytes_left: 0,
             counts_rebuilt: false,
-            tally: UncommittedCounts::default(),
+            op_counts: UncommittedCounts::default(),
         }
     }
 
     /// Prefetches the metadata of the keys in `commands` with one multi-get. Purely an optimization.
     ///
     /// # Errors
-    /// [`EngineError`] if the engine fails.
+    /// [`EngineError`] if the engine fails. The member must stop.
     pub fn prefetch<'a>(
         &mut self,
         commands: impl Iterator<Item = &'a Command>,
@@ -155,14 +155,14 @@ impl Applier {
         let mut keys = HashSet::new();
         for command in commands {
             match &command.request {
-                Some(Request::Put(put)) => self.want_key(&mut keys, &put.key),
+                Some(Request::Put(put)) => self.add_uncached_key(&mut keys, &put.key),
                 Some(Request::DeleteRange(delete)) if delete.range_end.is_empty() => {
-                    self.want_key(&mut keys, &delete.key);
+                    self.add_uncached_key(&mut keys, &delete.key);
                 }
-                Some(Request::Txn(txn)) => self.want_keys_of_txn(&mut keys, txn),
+                Some(Request::Txn(txn)) => self.add_uncached_txn_keys(&mut keys, txn),
                 Some(Request::MirrorBatch(batch)) => {
                     for pair in batch.events.iter().filter_map(|event| event.kv.as_ref()) {
-                        self.want_key(&mut keys, &encoding::key(pair)?);
+                        self.add_uncached_key(&mut keys, &encoding::key(pair)?);
                     }
                 }
                 _ => {}
@@ -186,25 +186,25 @@ impl Applier {
         Ok(())
     }
 
-    fn want_keys_of_txn(&self, keys: &mut HashSet<Bytes>, txn: &TxnRequest) {
+    fn add_uncached_txn_keys(&self, keys: &mut HashSet<Bytes>, txn: &TxnRequest) {
         for compare in &txn.compare {
             if compare.range_end.is_empty() {
-                self.want_key(keys, &compare.key);
+                self.add_uncached_key(keys, &compare.key);
             }
         }
         for op in txn.success.iter().chain(&txn.failure) {
             match &op.request {
-                Some(OpRequest::RequestPut(put)) => self.want_key(keys, &put.key),
+                Some(OpRequest::RequestPut(put)) => self.add_uncached_key(keys, &put.key),
                 Some(OpRequest::RequestDeleteRange(delete)) if delete.range_end.is_empty() => {
-                    self.want_key(keys, &delete.key);
+                    self.add_uncached_key(keys, &delete.key);
                 }
-                Some(OpRequest::RequestTxn(nested)) => self.want_keys_of_txn(keys, nested),
+                Some(OpRequest::RequestTxn(nested)) => self.add_uncached_txn_keys(keys, nested),
                 _ => {}
             }
         }
     }
 
-    fn want_key(&self, keys: &mut HashSet<Bytes>, key: &Bytes) {
+    fn add_uncached_key(&self, keys: &mut HashSet<Bytes>, key: &Bytes) {
         if !self.cache.contains(key) && !self.overlay.keys.contains_key(key) {
             keys.insert(key.clone());
         }
@@ -219,10 +219,10 @@ impl Applier {
     /// # Panics
     /// If the command is not a key-value, compaction or lease command.
     pub fn execute(&mut self, command: &Command, term: u64) -> Result<CommandResult, EngineError> {
-        let is_wanted = self.shared.want_previous.load(Ordering::Relaxed);
-        self.previous_bytes_left = if is_wanted { PREVIOUS_BYTES_PER_COMMAND } else { 0 };
+        let preload = self.shared.preload_prev_kv.load(Ordering::Relaxed);
+        self.previous_bytes_left = if preload { PREVIOUS_BYTES_PER_COMMAND } else { 0 };
         let result = self.execute_request(command, term);
-        self.tally.finish_command();
+        self.op_counts.finish_command();
         result
     }
 
@@ -245,14 +245,6 @@ impl Applier {
         }
     }
 
-    /// Reads a row of an auxiliary table, including uncommitted changes.
-    ///
-    /// # Errors
-    /// [`EngineError`] if the engine fails.
-    pub fn get_row(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        self.overlay.get_row(table, key)
-    }
-
     /// Adds a row of an auxiliary table to the next batch. In `meta`, the key must start with `server/`.
     pub fn put_row(&mut self, table: Table, key: Bytes, value: Bytes) {
         assert_server_owned(table, &key);
@@ -268,7 +260,7 @@ impl Applier {
     /// Returns the rows of an auxiliary table with this key prefix, in order, including uncommitted changes.
     ///
     /// # Errors
-    /// [`EngineError`] if the engine fails.
+    /// [`EngineError`] if the engine fails. The member must stop.
     pub fn scan_rows(
         &self,
         table: Table,
@@ -295,7 +287,7 @@ impl Applier {
     /// The keys attached to a lease, in order, including uncommitted changes.
     ///
     /// # Errors
-    /// [`EngineError`] if the engine fails.
+    /// [`EngineError`] if the engine fails. The member must stop.
     pub fn lease_keys(&self, id: i64) -> Result<Vec<Bytes>, EngineError> {
         let rows = self.overlay.scan_rows(Table::LeaseKeys, &id.to_be_bytes())?;
         rows.iter().map(|(key, _)| Ok(lease_rows::attached_key(key)?)).collect()
@@ -336,7 +328,7 @@ impl Applier {
     pub(crate) fn write(&mut self) -> Result<BlockChanges, EngineError> {
         self.absent.clear();
         self.deletion_bytes = 0;
-        self.tally.publish(&self.shared.counters);
+        self.op_counts.publish(&self.shared.counters);
         let changes = match self.block_changes()? {
             Some(changes) => changes,
             None => {
@@ -529,7 +521,7 @@ impl Applier {
             return Ok(Err(EtcdError::LeaseNotFound));
         }
         if put.ignore_value || put.ignore_lease || put.prev_kv {
-            self.tally.ranges += 1;
+            self.op_counts.ranges += 1;
         }
         if (put.ignore_value || put.ignore_lease) && self.live_metadata(&put.key)?.is_none() {
             return Ok(Err(EtcdError::KeyNotFound));
@@ -554,8 +546,8 @@ impl Applier {
             _ => &[],
         };
         let value = if put.ignore_value { old_value } else { &put.value[..] };
-        self.tally.puts += 1;
-        self.tally.put_bytes += (put.key.len() + value.len()) as u64;
+        self.op_counts.puts += 1;
+        self.op_counts.put_bytes += (put.key.len() + value.len()) as u64;
         let lease = if put.ignore_lease { live.map_or(0, |live| live.lease) } else { put.lease };
         let revision = write.next();
         let version = live.map_or(1, |live| live.version + 1);
@@ -616,8 +608,8 @@ impl Applier {
         write: &mut Write,
         delete: &DeleteRangeRequest,
     ) -> Result<DeleteRangeResponse, EngineError> {
-        self.tally.deletes += 1;
-        self.tally.ranges += u64::from(delete.prev_kv);
+        self.op_counts.deletes += 1;
+        self.op_counts.ranges += u64::from(delete.prev_kv);
         let mut rest = Some(KeyRange::new(delete.key.clone(), delete.range_end.clone()));
         let mut response = DeleteRangeResponse::default();
         while let Some(range) = rest {
@@ -859,7 +851,7 @@ impl Applier {
     fn record_at(&self, revision: Revision) -> Result<(bool, RevisionRecord), EngineError> {
         self.overlay
             .revision(revision)?
-            .ok_or_else(|| ScanError::Gone(revision).into_engine_error())
+            .ok_or_else(|| ScanError::MissingRecord(revision).into_engine_error())
     }
 
     /// Executes a range inside a transaction, which has already checked its revision.
@@ -892,7 +884,7 @@ impl Applier {
             return count_live(&self.overlay, range, i64::MAX);
         }
         let sum = self.shared.counts.read().sum(range);
-        let mut count = sum.whole_keys + self.overlay.live_key_change(range);
+        let mut count = sum.full_block_keys + self.overlay.live_key_change(range);
         for partial in &sum.partial {
             count += count_live(&*self.shared, partial, i64::MAX)?;
         }
@@ -910,7 +902,7 @@ impl Applier {
         }
         self.state.compact_revision = compaction.revision;
         // etcd reads a key to get the revision for the header, and counts that.
-        self.tally.ranges += 1;
+        self.op_counts.ranges += 1;
         Ok(CommandResponse::Compaction(CompactionResponse { header: header(self.state.revision) }))
     }
 
@@ -960,7 +952,7 @@ impl Applier {
             if chunk.is_full() {
                 self.delete_chunk(&mut write, std::mem::take(&mut chunk), None)?;
             }
-            self.tally.deletes += 1;
+            self.op_counts.deletes += 1;
         }
         self.delete_chunk(&mut write, chunk, None)?;
         let row = LeaseRecord::row_key(revoke.id);
@@ -990,11 +982,6 @@ impl Applier {
         self.leases.insert(lease.id, lease);
         let row = LeaseRecord::row_key(lease.id);
         self.overlay.set_row(Table::Lease, row, Some(lease.encode()));
-    }
-
-    /// The underlying engine.
-    pub fn engine(&self) -> SharedEngine {
-        self.shared.engine.clone()
     }
 }
 

@@ -25,7 +25,7 @@ const VALUES_PER_READ: usize = 32;
 /// Sampling stops after this many bytes.
 const SAMPLE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Prefixes with up to this many keys are scanned in full to find a child prefix.
-const NAMES_MAX: i64 = 20_000;
+const FULL_SCAN_KEYS_MAX: i64 = 20_000;
 
 /// Statistics of the keys that share a prefix ending in a slash.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -146,7 +146,7 @@ impl Reader {
             },
         )?;
         if words.is_empty() {
-            count = self.count_below(prefix)?;
+            count = self.count_with_prefix(prefix)?;
         }
         let mut names = Vec::with_capacity(keys.len());
         for key in keys {
@@ -208,7 +208,7 @@ impl Reader {
     }
 
     fn prefix_stats(&self, prefix: Bytes, samples: usize) -> Result<PrefixStats, ReadError> {
-        let keys = self.count_below(&prefix)?;
+        let keys = self.count_with_prefix(&prefix)?;
         let positions = self.sample_positions(&range_of(&prefix), keys, samples);
         let mut stats =
             PrefixStats { prefix, keys, bytes: 0, is_estimate: false, has_children: false };
@@ -239,14 +239,14 @@ impl Reader {
         stats.bytes = (average * keys as f64).round() as u64;
         // Samples from several positions may overlap.
         stats.is_estimate = positions.len() > 1 || i64::from(read_keys) < keys;
-        if stats.is_estimate && !stats.has_children && keys <= NAMES_MAX {
+        if stats.is_estimate && !stats.has_children && keys <= FULL_SCAN_KEYS_MAX {
             let first = self.next_child_prefix(&range_of(&stats.prefix), stats.prefix.len())?;
             stats.has_children = first.is_some();
         }
         Ok(stats)
     }
 
-    fn count_below(&self, prefix: &[u8]) -> Result<i64, ReadError> {
+    fn count_with_prefix(&self, prefix: &[u8]) -> Result<i64, ReadError> {
         let request = RangeRequest {
             key: range_of(prefix).start,
             range_end: prefix_end(prefix),

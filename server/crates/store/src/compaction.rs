@@ -46,16 +46,17 @@ pub(crate) fn collect_step(
             })
         }
     };
-    let read = read_window(shared, window, batch_revisions.max(1))?;
-    let last = read.next.is_none();
-    let bytes_removed = shared.bytes_removed.load(Ordering::Relaxed) + read.bytes;
-    let state = CollectedState { finished: if last { window.to } else { finished }, bytes_removed };
-    let records = read.dead.len();
-    if last || !read.dead.is_empty() || !read.index_rows.is_empty() {
-        let mut rows = read.index_rows;
+    let found = scan_window(shared, window, batch_revisions.max(1))?;
+    let is_last = found.next.is_none();
+    let bytes_removed = shared.bytes_removed.load(Ordering::Relaxed) + found.bytes;
+    let state =
+        CollectedState { finished: if is_last { window.to } else { finished }, bytes_removed };
+    let records = found.dead.len();
+    if is_last || !found.dead.is_empty() || !found.index_rows.is_empty() {
+        let mut rows = found.index_rows;
         rows.push((Table::Meta, COLLECTED_ROW, Some(state.encode())));
         shared.engine.write(WriteBatch {
-            delete_revisions: read.dead,
+            delete_revisions: found.dead,
             rows,
             ..WriteBatch::default()
         })?;
@@ -63,19 +64,19 @@ pub(crate) fn collect_step(
         shared.report_size();
         shared.counters.count_collected(records);
     }
-    match read.next {
+    match found.next {
         Some(next) => window.next = next,
         None => {
             garbage.window = None;
             shared.finished_compact_revision.store(state.finished, Ordering::Release);
         }
     }
-    Ok(!last || shared.compact_revision() > state.finished)
+    Ok(!is_last || shared.compact_revision() > state.finished)
 }
 
-/// Result of a step.
+/// The garbage that one step found.
 #[derive(Default)]
-struct ReadWindow {
+struct GarbageBatch {
     dead: Vec<(Revision, bool)>,
     /// The history index rows of the scanned changes, to be deleted.
     index_rows: Vec<(Table, Bytes, Option<Bytes>)>,
@@ -84,39 +85,39 @@ struct ReadWindow {
     next: Option<Revision>,
 }
 
-impl ReadWindow {
+impl GarbageBatch {
     fn add_dead(&mut self, revision: Revision, tombstone: bool, record: &RevisionRecord) {
         self.bytes += record_bytes(record);
         self.dead.push((revision, tombstone));
     }
 }
 
-fn read_window(
+fn scan_window(
     shared: &Shared,
     window: &Window,
     dead_max: usize,
-) -> Result<ReadWindow, EngineError> {
-    let mut read = ReadWindow::default();
+) -> Result<GarbageBatch, EngineError> {
+    let mut found = GarbageBatch::default();
     let mut superseded = Vec::new();
     let mut records = 0;
     let mut failure = None;
     let to = Revision::new(window.to, i64::MAX);
     shared.engine.scan_revisions(window.next, to, &mut |revision, tombstone, record| {
-        let dead = read.dead.len() + superseded.len();
+        let dead = found.dead.len() + superseded.len();
         if dead >= dead_max || records == dead_max.saturating_mul(READS_PER_DELETE) {
-            read.next = Some(revision);
+            found.next = Some(revision);
             return ControlFlow::Break(());
         }
         records += 1;
         if tombstone && revision.main < window.to {
-            read.add_dead(revision, true, &record);
+            found.add_dead(revision, true, &record);
         }
         if revision.main > window.from && !record.previous.is_none() {
             superseded.push(record.previous);
             match encoding::fields(&record.key_value) {
                 Ok(fields) => {
                     let row = history_index::row_key(fields.key, revision);
-                    read.index_rows.push((history_index::table(tombstone), row, None));
+                    found.index_rows.push((history_index::table(tombstone), row, None));
                 }
                 Err(error) => {
                     failure = Some(error);
@@ -136,10 +137,10 @@ fn read_window(
         for (revision, stored) in revisions.iter().zip(stored) {
             // Tombstones below the compact revision are deleted when the scan reaches them.
             if let Some((false, record)) = stored {
-                read.add_dead(*revision, false, &record);
+                found.add_dead(*revision, false, &record);
             }
         }
     }
-    read.dead.sort_unstable();
-    Ok(read)
+    found.dead.sort_unstable();
+    Ok(found)
 }

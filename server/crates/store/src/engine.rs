@@ -73,19 +73,19 @@ impl Table {
 /// A storage engine error. After a failed write the on-disk state is unknown, so the member must stop.
 #[derive(Debug, thiserror::Error)]
 pub enum EngineError {
-    /// A stored row could not be decoded.
+    /// A stored row could not be decoded. Repair or replace the member.
     #[error(transparent)]
     Damaged(#[from] RecordError),
-    /// Stored data has a wrong checksum, is missing, or cannot be read from the disk.
+    /// Stored data has a wrong checksum, is missing, or cannot be read from the disk. Repair or replace the member.
     #[error(
         "storage engine: {0}; unless it repairs itself, replace this member, or restore a snapshot; keep its data \
          directory until then"
     )]
     Corrupt(String),
-    /// The disk or the database library failed.
+    /// The disk or the database library failed. Report the message to the administrator.
     #[error("storage engine: {0}")]
     Storage(String),
-    /// A file operation failed.
+    /// A file operation failed. Retry once the cause is fixed.
     #[error("storage engine: {context}: {source}")]
     Io {
         /// The action that failed, and its file.

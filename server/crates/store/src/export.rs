@@ -23,7 +23,7 @@ impl StoreRevisions {
     /// Reads the counters from a view.
     ///
     /// # Errors
-    /// [`EngineError`] if the engine fails or a row is corrupt.
+    /// [`EngineError`] if the engine fails or a row is corrupt. Abort the export.
     pub fn of(view: &dyn ReadView) -> Result<Self, EngineError> {
         let mut state = StoreState::new();
         let mut collected = CollectedState::new();
@@ -46,7 +46,7 @@ impl StoreRevisions {
 /// Visits the committed history, ascending.
 ///
 /// # Errors
-/// [`EngineError`] if the engine fails or a row is corrupt.
+/// [`EngineError`] if the engine fails or a row is corrupt. Abort the export.
 pub fn scan_history(
     view: &dyn ReadView,
     visit: &mut RevisionVisitor<'_>,
@@ -63,7 +63,7 @@ pub fn scan_history(
 /// Visits the leases in the order of their ids.
 ///
 /// # Errors
-/// [`EngineError`] if the engine fails or a row is corrupt.
+/// [`EngineError`] if the engine fails or a row is corrupt. Abort the export.
 pub fn scan_leases(
     view: &dyn ReadView,
     visit: &mut dyn FnMut(LeaseRecord),
@@ -74,7 +74,6 @@ pub fn scan_leases(
     })
 }
 
-/// Decodes one row.
 type Decoder<'a> = dyn FnMut(&[u8], &[u8]) -> Result<(), RecordError> + 'a;
 
 fn scan_decoded(

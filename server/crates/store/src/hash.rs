@@ -24,7 +24,7 @@ const BUCKET_NAME: &[u8] = b"key";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
     /// A HashKV request.
-    Call,
+    HashKv,
     /// The hash that etcd computes while compacting. A key deleted at exactly that revision still counts as kept.
     Compaction,
 }

@@ -103,7 +103,7 @@ fn escape(key: &[u8]) -> Vec<u8> {
 /// including leaked ones. Idempotent, so it can be rerun after a crash.
 ///
 /// # Errors
-/// [`EngineError`] if the engine fails or a row is corrupt.
+/// [`EngineError`] if the engine fails or a row is corrupt. Do not open the store.
 pub fn migrate_to_history_index(engine: &dyn Engine) -> Result<(), EngineError> {
     let state = match engine.get_row(Table::Meta, &STATE_ROW)? {
         Some(stored) => StoreState::decode(&stored)?,
@@ -167,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_sort_by_key_then_by_revision_and_ranges_have_their_keys() {
+    fn rows_sort_by_key_then_revision_and_bounds_match_the_range() {
         let keys: [&[u8]; 8] =
             [b"\0", b"\0\0", b"\0\xff", b"a", b"a\0", b"a\0\0b", b"a\x01", b"a\xff"];
         let revisions = [Revision::new(1, 0), Revision::new(1, 1), Revision::new(i64::MAX, 0)];

@@ -70,7 +70,7 @@ impl Importer {
     /// revision.
     ///
     /// # Errors
-    /// [`EngineError`] if the record is out of order or malformed, or the engine fails.
+    /// [`EngineError`] if the record is out of order or malformed, or the engine fails. Discard the engine.
     pub fn record(
         &mut self,
         revision: Revision,
@@ -79,7 +79,7 @@ impl Importer {
     ) -> Result<(), EngineError> {
         if revision <= self.last {
             return Err(EngineError::Storage(format!(
-                "revision {revision} follows revision {} in the copy: it is damaged",
+                "revision {revision} follows revision {} in the imported data: it is damaged",
                 self.last
             )));
         }
@@ -180,12 +180,12 @@ impl Importer {
     /// Writes the last batch and flushes the engine.
     ///
     /// # Errors
-    /// [`EngineError`] if `revisions` contradicts the records, or the engine fails.
+    /// [`EngineError`] if `revisions` contradicts the records, or the engine fails. Discard the engine.
     pub fn finish(mut self, revisions: StoreRevisions) -> Result<SharedEngine, EngineError> {
         let StoreRevisions { revision, compact_revision, finished_compact_revision } = revisions;
         if self.last.main > revision || compact_revision != self.compact_revision {
             return Err(EngineError::Storage(format!(
-                "the copy contradicts itself: its last record has revision {}, its header revision {revision} and \
+                "the import is inconsistent: its last record has revision {}, its header revision {revision} and \
                  compact revision {compact_revision}",
                 self.last
             )));

@@ -21,7 +21,7 @@ pub(crate) const SPLIT_KEYS: u64 = 2 * BLOCK_KEYS;
 /// A block with fewer live keys is merged into its predecessor, if both fit in one.
 const MERGE_KEYS: u64 = BLOCK_KEYS / 4;
 
-/// The blocks of the committed state. A block begins at its fence and ends before the next one;
+/// The blocks of the committed state. A block begins at its fence key and ends before the next one;
 /// the first fence is the empty key, so that every key is in a block.
 #[derive(Debug)]
 pub(crate) struct KeyCounts {
@@ -35,7 +35,7 @@ pub(crate) struct KeyCounts {
 /// A range's count: the total of the blocks that it covers fully, and the remaining ranges to scan.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct BlockSum {
-    pub whole_keys: i64,
+    pub full_block_keys: i64,
     pub partial: Vec<KeyRange>,
 }
 
@@ -56,7 +56,6 @@ impl KeyCounts {
         self.blocks.len() == 1 && self.blocks.values().all(|count| *count == 0)
     }
 
-    /// Sets a block's count.
     pub fn set(&mut self, fence: Bytes, count: u64) {
         self.blocks.insert(fence, count);
     }
@@ -94,17 +93,14 @@ impl KeyCounts {
         removed.chain(changed).collect()
     }
 
-    /// A block's count.
     pub fn count_of(&self, fence: &Bytes) -> Option<u64> {
         self.blocks.get(fence).copied()
     }
 
-    /// Encodes a count.
     pub fn encode(count: u64) -> Bytes {
         Bytes::copy_from_slice(&count.to_be_bytes())
     }
 
-    /// Decodes a count.
     pub fn decode(stored: &[u8]) -> Result<u64, RecordError> {
         let bytes = stored
             .try_into()
@@ -112,7 +108,6 @@ impl KeyCounts {
         Ok(u64::from_be_bytes(bytes))
     }
 
-    /// The range of a block.
     pub fn range_of(&self, fence: &Bytes) -> KeyRange {
         KeyRange {
             start: fence.clone(),
@@ -127,7 +122,7 @@ impl KeyCounts {
     pub fn sum(&self, range: &KeyRange) -> BlockSum {
         let end = match &range.end {
             RangeEnd::Single => {
-                return BlockSum { whole_keys: 0, partial: vec![range.clone()] };
+                return BlockSum { full_block_keys: 0, partial: vec![range.clone()] };
             }
             RangeEnd::Open => None,
             RangeEnd::Before(end) => Some(end),
@@ -147,16 +142,16 @@ impl KeyCounts {
         for (fence, count) in self.blocks.range((Bound::Included(start.clone()), bound)) {
             first.get_or_insert(fence);
             last = Some((fence, *count));
-            sum.whole_keys += *count as i64;
+            sum.full_block_keys += *count as i64;
         }
         let (Some(first), Some((last, last_count))) = (first, last) else {
-            return BlockSum { whole_keys: 0, partial: vec![range.clone()] };
+            return BlockSum { full_block_keys: 0, partial: vec![range.clone()] };
         };
         if *first > start {
             sum.partial.push(KeyRange { start, end: RangeEnd::Before(first.clone()) });
         }
         if self.fence_after(last) != end {
-            sum.whole_keys -= last_count as i64;
+            sum.full_block_keys -= last_count as i64;
             sum.partial.push(KeyRange { start: last.clone(), end: range.end.clone() });
         }
         sum
@@ -187,7 +182,7 @@ impl KeyCounts {
         self.blocks.range(after).next().map(|(fence, _)| fence)
     }
 
-    /// Completes `changes` after all keys are counted.
+    /// Merges undersized blocks into their predecessors. Call this after all keys are counted.
     pub fn merge_small_blocks(&self, changes: &mut BlockChanges) {
         let small: Vec<Bytes> = changes
             .iter()
@@ -203,9 +198,9 @@ impl KeyCounts {
                 .range(before)
                 .next_back()
                 .expect("the first fence is the empty key and is never merged");
-            let joined = changes.get(previous).copied().flatten().unwrap_or(*stored) + count;
-            if joined <= BLOCK_KEYS {
-                changes.insert(previous.clone(), Some(joined));
+            let merged = changes.get(previous).copied().flatten().unwrap_or(*stored) + count;
+            if merged <= BLOCK_KEYS {
+                changes.insert(previous.clone(), Some(merged));
                 changes.insert(fence, None);
             }
         }
@@ -254,7 +249,7 @@ mod tests {
     #[test]
     fn a_sum_counts_whole_blocks_and_returns_the_partial_ranges() {
         let counts = counts(&[("", 10), ("d", 20), ("h", 40), ("m", 80)]);
-        for (query, whole_keys, partial) in [
+        for (query, full_block_keys, partial) in [
             (range("\0", "\0"), 150, vec![]),
             (range("d", "m"), 60, vec![]),
             (range("d", "\0"), 140, vec![]),
@@ -266,7 +261,7 @@ mod tests {
             (range("e", ""), 0, vec![range("e", "")]),
             (range("f", "e"), 0, vec![]),
         ] {
-            let expected = BlockSum { whole_keys, partial };
+            let expected = BlockSum { full_block_keys, partial };
             assert_eq!(counts.sum(&query), expected, "{query:?}");
         }
     }

@@ -22,7 +22,6 @@ pub struct LeaseRecord {
 }
 
 impl LeaseRecord {
-    /// The key of the lease's row.
     pub(crate) fn row_key(id: i64) -> Bytes {
         Bytes::copy_from_slice(&id.to_be_bytes())
     }
@@ -36,7 +35,6 @@ impl LeaseRecord {
         bytes.into()
     }
 
-    /// Decodes a row.
     pub(crate) fn decode(key: &[u8], value: &[u8]) -> Result<Self, RecordError> {
         let error = || RecordError { what: "lease row", bytes: value.len() };
         let id = key.try_into().map(i64::from_be_bytes);

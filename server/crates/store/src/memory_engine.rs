@@ -208,7 +208,7 @@ impl Engine for MemoryEngine {
                 for (revision, (tombstone, record)) in in_range.take(chunk_rows) {
                     last = Some(*revision);
                     taken += 1;
-                    if !rows.is_held_back(*revision) {
+                    if !rows.is_deleted(*revision) {
                         chunk.push((*revision, *tombstone, record.clone()));
                     }
                 }
@@ -357,7 +357,7 @@ impl MemoryView<'_> {
         let mut last = None;
         for (revision, (tombstone, record)) in in_range.take(CHUNK_ROWS_MAX) {
             last = Some(*revision);
-            let deleted_before = rows.held_back.get(revision);
+            let deleted_before = rows.deferred_deletes.get(revision);
             if deleted_before.is_none_or(|last_view| *last_view >= self.number) {
                 chunk.push((*revision, *tombstone, record.clone()));
             }
@@ -406,14 +406,14 @@ impl Drop for MemoryView<'_> {
             let mut rows = self.engine.rows.write();
             rows.views.remove(&self.number);
             let oldest = rows.views.first().copied().unwrap_or(u64::MAX);
-            let unseen: Vec<Revision> = rows
-                .held_back
+            let unreferenced: Vec<Revision> = rows
+                .deferred_deletes
                 .iter()
                 .filter(|(_, last_view)| **last_view < oldest)
                 .map(|(revision, _)| *revision)
                 .collect();
-            for revision in unseen {
-                rows.held_back.remove(&revision);
+            for revision in unreferenced {
+                rows.deferred_deletes.remove(&revision);
                 freed.extend(rows.revisions.remove(&revision).map(|(_, record)| record));
             }
         }

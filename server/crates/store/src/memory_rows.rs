@@ -22,24 +22,24 @@ pub(crate) struct Rows {
     pub last_view: u64,
     /// Records deleted while views were open, each with the latest view at that time. Only that view and older ones
     /// still see them.
-    pub held_back: HashMap<Revision, u64>,
+    pub deferred_deletes: HashMap<Revision, u64>,
 }
 
 impl Rows {
-    pub fn is_held_back(&self, revision: Revision) -> bool {
-        !self.held_back.is_empty() && self.held_back.contains_key(&revision)
+    pub fn is_deleted(&self, revision: Revision) -> bool {
+        !self.deferred_deletes.is_empty() && self.deferred_deletes.contains_key(&revision)
     }
 
     pub fn revision(&self, revision: Revision) -> Option<(bool, RevisionRecord)> {
         let (tombstone, record) = self.revisions.get(&revision)?;
-        if self.is_held_back(revision) { None } else { Some((*tombstone, record.clone())) }
+        if self.is_deleted(revision) { None } else { Some((*tombstone, record.clone())) }
     }
 
     pub fn delete_revision(&mut self, revision: Revision) -> Option<RevisionRecord> {
         if !self.views.is_empty() {
             if self.revisions.contains_key(&revision) {
                 let last_view = self.last_view;
-                self.held_back.entry(revision).or_insert(last_view);
+                self.deferred_deletes.entry(revision).or_insert(last_view);
             }
             return None;
         }

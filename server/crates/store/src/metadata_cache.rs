@@ -62,7 +62,7 @@ pub(crate) struct MetadataCache {
 }
 
 /// Keyed by the first half of the hash.
-type Generation = HashMap<u64, Entry, BuildHasherDefault<AlreadyHashed>>;
+type Generation = HashMap<u64, Entry, BuildHasherDefault<IdentityHasher>>;
 
 /// The 128-bit hash of a key.
 #[derive(Clone, Copy)]
@@ -115,9 +115,9 @@ impl From<PackedMetadata> for Metadata {
 
 /// An identity hasher, for keys that are already hashes.
 #[derive(Default)]
-struct AlreadyHashed(u64);
+struct IdentityHasher(u64);
 
-impl Hasher for AlreadyHashed {
+impl Hasher for IdentityHasher {
     fn finish(&self) -> u64 {
         self.0
     }
@@ -135,9 +135,9 @@ impl MetadataCache {
     /// Creates a cache of at most `bytes_max` bytes. 0 disables it.
     pub fn new(bytes_max: usize) -> Self {
         // Get a random seed from the standard library, which avoids a dependency.
-        let secret = RandomState::new();
+        let seed = RandomState::new();
         Self {
-            hasher: SipHasher13::new_with_keys(secret.hash_one(0), secret.hash_one(1)),
+            hasher: SipHasher13::new_with_keys(seed.hash_one(0), seed.hash_one(1)),
             young: Generation::default(),
             old: Generation::default(),
             generation_entries_max: entries_in(bytes_max / 2),
@@ -231,7 +231,7 @@ mod tests {
         for number in 0..6i64 {
             cache.insert(&[number as u8], metadata(number));
         }
-        assert!(cache.young.is_empty(), "the generations have changed");
+        assert!(cache.young.is_empty(), "the generations were swapped");
         cache.insert(b"a", metadata(2));
         assert_eq!(cache.get(b"a"), Some(metadata(2)));
     }

@@ -44,7 +44,7 @@ impl Applier {
     /// revisions, each with one of its keys, except for lease expiries, which no client caused.
     ///
     /// # Errors
-    /// [`EngineError`] if the engine fails. On an inner [`MirrorError`], the preceding revisions have been applied.
+    /// [`EngineError`] is fatal for the member. On an inner [`MirrorError`], the preceding revisions have been applied.
     pub fn apply_mirrored(
         &mut self,
         batch: &MirrorBatch,
@@ -54,7 +54,7 @@ impl Applier {
             // An error means that the lease already exists.
             let _ = self.execute_lease_grant(lease);
         }
-        let changes = batch.events.iter().map(Change::read);
+        let changes = batch.events.iter().map(Change::decode);
         let changes = changes.collect::<Result<Vec<_>, _>>()?;
         for revision in changes.chunk_by(|left, right| left.revision() == right.revision()) {
             if revision[0].revision() <= self.revision() {
@@ -65,6 +65,7 @@ impl Applier {
                 Err(error) => return Ok(Err(error)),
             };
             self.replay(revision)?;
+            self.op_counts.finish_command();
             if !is_lease_expiry {
                 applied.push((revision[0].revision(), revision[0].pair.key.clone()));
             }
@@ -155,7 +156,7 @@ impl Applier {
 }
 
 impl Change {
-    fn read(event: &Event) -> Result<Self, EngineError> {
+    fn decode(event: &Event) -> Result<Self, EngineError> {
         let pair = event.kv.as_ref().map(EncodedKeyValue::decode);
         let pair = pair.transpose().map_err(|error| {
             EngineError::Storage(format!("a mirrored event is malformed: {error}"))

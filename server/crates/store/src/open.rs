@@ -42,7 +42,7 @@ pub fn open(engine: SharedEngine, options: StoreOptions) -> Result<(Applier, Rea
         compact_revision: AtomicI64::new(state.compact_revision),
         finished_compact_revision: AtomicI64::new(collected.finished),
         last_deletion: AtomicI64::new(state.revision),
-        want_previous: AtomicBool::new(false),
+        preload_prev_kv: AtomicBool::new(false),
         bytes_added: AtomicI64::new(state.bytes_added),
         bytes_removed: AtomicI64::new(collected.bytes_removed),
         garbage: Mutex::new(Garbage::default()),
@@ -68,16 +68,15 @@ fn check_state(
         newest = Some(revision);
         ControlFlow::Break(())
     })?;
-    let contradiction =
-        |what: String| Err(EngineError::Corrupt(format!("the store is damaged: {what}")));
+    let corrupt = |what: String| Err(EngineError::Corrupt(format!("the store is damaged: {what}")));
     if let Some(newest) = newest {
-        return contradiction(format!(
+        return corrupt(format!(
             "it has revision {newest}, but its header ends at revision {}",
             state.revision
         ));
     }
     if state.compact_revision > state.revision || collected.finished > state.compact_revision {
-        return contradiction(format!(
+        return corrupt(format!(
             "compaction to {} (finished: {}) is ahead of revision {}",
             state.compact_revision, collected.finished, state.revision
         ));

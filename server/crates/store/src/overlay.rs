@@ -64,16 +64,6 @@ impl Overlay {
         self.shared.engine.get_revision(revision)
     }
 
-    pub fn get_row(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        // Most batches have no such rows, so skip the allocation.
-        if !self.rows.is_empty()
-            && let Some(changed) = self.rows.get(&(table, Bytes::copy_from_slice(key)))
-        {
-            return Ok(changed.clone());
-        }
-        self.shared.engine.get_row(table, key)
-    }
-
     pub fn set_row(&mut self, table: Table, key: Bytes, value: Option<Bytes>) {
         self.rows.insert((table, key), value);
     }
@@ -183,7 +173,6 @@ impl Overlay {
     }
 }
 
-/// Visitor of rows whose values are `T`.
 type Visitor<'a, T> = dyn FnMut(&[u8], T) -> ControlFlow<()> + 'a;
 
 /// Merges the rows of `scan` with the `newer` ones, in order. For equal keys, the newer row wins.

@@ -73,7 +73,7 @@ pub(crate) fn execute(
     if request.count_only {
         return Ok(RangeResult { count: counter(&range)?, ..RangeResult::default() });
     }
-    let want = match (request.keys_only, request.sort_target == SortTarget::Value as i32) {
+    let needed = match (request.keys_only, request.sort_target == SortTarget::Value as i32) {
         (true, false) => NeededData::KeyOnlyPair,
         (false, false) => NeededData::InlinePair,
         (_, true) => NeededData::Pair,
@@ -84,18 +84,18 @@ pub(crate) fn execute(
     let mut result = match order {
         Order::Key(direction) => {
             let stop_at_limit = !filtered;
-            collect(view, &range, direction, revision, want, limit, stop_at_limit, request)?
+            collect(view, &range, direction, revision, needed, limit, stop_at_limit, request)?
         }
         // With a sort target but no sort order, etcd applies the limit before sorting.
         Order::FirstKeysByTarget if limit > 0 && !filtered => {
-            first_keys_by_target(view, &range, revision, want, limit, request)?
+            first_keys_by_target(view, &range, revision, needed, limit, request)?
         }
-        Order::FirstKeysByTarget | Order::Target(Sequence::Ascending) => {
-            let sequence = Sequence::Ascending;
-            by_target(view, &range, revision, want, limit, sequence, request)?
+        Order::FirstKeysByTarget | Order::Target(SortDirection::Ascending) => {
+            let sort_direction = SortDirection::Ascending;
+            by_target(view, &range, revision, needed, limit, sort_direction, request)?
         }
-        Order::Target(sequence) => {
-            by_target(view, &range, revision, want, limit, sequence, request)?
+        Order::Target(sort_direction) => {
+            by_target(view, &range, revision, needed, limit, sort_direction, request)?
         }
     };
     if result.count < 0 {
@@ -103,7 +103,7 @@ pub(crate) fn execute(
     }
     let missing = std::mem::take(&mut result.missing);
     load_pairs(view, &missing, |index, pair| result.key_values[index] = pair)?;
-    if request.keys_only && want == NeededData::Pair {
+    if request.keys_only && needed == NeededData::Pair {
         for key_value in &mut result.key_values {
             let fields = encoding::fields(key_value)?;
             *key_value = Fields { value: &[], ..fields }.encode();
@@ -113,19 +113,18 @@ pub(crate) fn execute(
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Sequence {
+enum SortDirection {
     Ascending,
     Descending,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Order {
-    /// By key.
     Key(Direction),
     /// The first keys, sorted by the target. This is what a target without an order means.
     FirstKeysByTarget,
     /// All keys, sorted by the target.
-    Target(Sequence),
+    Target(SortDirection),
 }
 
 fn order(request: &RangeRequest) -> Order {
@@ -136,13 +135,13 @@ fn order(request: &RangeRequest) -> Order {
     } else if request.sort_order == SortOrder::None as i32 {
         Order::FirstKeysByTarget
     } else if descending {
-        Order::Target(Sequence::Descending)
+        Order::Target(SortDirection::Descending)
     } else {
-        Order::Target(Sequence::Ascending)
+        Order::Target(SortDirection::Ascending)
     }
 }
 
-fn passes(live: &LiveKey, request: &RangeRequest) -> bool {
+fn passes_filters(live: &LiveKey, request: &RangeRequest) -> bool {
     let within = |number: i64, min: i64, max: i64| {
         (max == 0 || number <= max) && (min == 0 || number >= min)
     };
@@ -158,16 +157,16 @@ fn collect(
     range: &KeyRange,
     direction: Direction,
     revision: i64,
-    want: NeededData,
+    needed: NeededData,
     limit: usize,
     stop_at_limit: bool,
     request: &RangeRequest,
 ) -> Result<RangeResult, ScanError> {
     let mut result = RangeResult::default();
     let expected = if stop_at_limit && limit > 0 { limit.saturating_add(1) } else { 0 };
-    scan_live(view, range, direction, revision, want, expected, &mut |live| {
+    scan_live(view, range, direction, revision, needed, expected, &mut |live| {
         result.count += 1;
-        if !passes(&live, request) {
+        if !passes_filters(&live, request) {
             return ControlFlow::Continue(());
         }
         if limit == 0 || result.key_values.len() < limit {
@@ -190,15 +189,15 @@ fn first_keys_by_target(
     view: &impl View,
     range: &KeyRange,
     revision: i64,
-    want: NeededData,
+    needed: NeededData,
     limit: usize,
     request: &RangeRequest,
 ) -> Result<RangeResult, ScanError> {
     let mut ranked = Vec::new();
     let fetched = limit.saturating_add(1);
     let direction = Direction::Forward;
-    scan_live(view, range, direction, revision, want, fetched, &mut |live| {
-        ranked.push(RankedPair::new(live, ranked.len(), Sequence::Ascending, request));
+    scan_live(view, range, direction, revision, needed, fetched, &mut |live| {
+        ranked.push(RankedPair::new(live, ranked.len(), SortDirection::Ascending, request));
         if ranked.len() == fetched { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     })?;
     ranked.sort();
@@ -213,27 +212,27 @@ fn by_target(
     view: &impl View,
     range: &KeyRange,
     revision: i64,
-    want: NeededData,
+    needed: NeededData,
     limit: usize,
-    sequence: Sequence,
+    sort_direction: SortDirection,
     request: &RangeRequest,
 ) -> Result<RangeResult, ScanError> {
     let mut count = 0;
     let mut matched = 0;
-    let mut best = BinaryHeap::new();
+    let mut top_k = BinaryHeap::new();
     let direction = Direction::Forward;
-    scan_live(view, range, direction, revision, want, 0, &mut |live| {
+    scan_live(view, range, direction, revision, needed, 0, &mut |live| {
         count += 1;
-        if passes(&live, request) {
-            best.push(RankedPair::new(live, matched, sequence, request));
+        if passes_filters(&live, request) {
+            top_k.push(RankedPair::new(live, matched, sort_direction, request));
             matched += 1;
-            if limit > 0 && best.len() > limit {
-                best.pop();
+            if limit > 0 && top_k.len() > limit {
+                top_k.pop();
             }
         }
         ControlFlow::Continue(())
     })?;
-    Ok(RangeResult::sorted(best.into_sorted_vec(), limit > 0 && matched > limit, count))
+    Ok(RangeResult::sorted(top_k.into_sorted_vec(), limit > 0 && matched > limit, count))
 }
 
 /// A pair with its sort key. Ties keep their key order.
@@ -242,12 +241,17 @@ struct RankedPair {
     number: i64,
     value: Bytes,
     position: usize,
-    sequence: Sequence,
+    sort_direction: SortDirection,
     live: LiveKey,
 }
 
 impl RankedPair {
-    fn new(live: LiveKey, position: usize, sequence: Sequence, request: &RangeRequest) -> Self {
+    fn new(
+        live: LiveKey,
+        position: usize,
+        sort_direction: SortDirection,
+        request: &RangeRequest,
+    ) -> Self {
         let number = match SortTarget::try_from(request.sort_target) {
             Ok(SortTarget::Version) => live.version,
             Ok(SortTarget::Create) => live.create_revision,
@@ -259,16 +263,16 @@ impl RankedPair {
         } else {
             Bytes::new()
         };
-        Self { number, value, position, sequence, live }
+        Self { number, value, position, sort_direction, live }
     }
 }
 
 impl Ord for RankedPair {
     fn cmp(&self, other: &Self) -> Ordering {
         let rank = self.number.cmp(&other.number).then_with(|| self.value.cmp(&other.value));
-        match self.sequence {
-            Sequence::Ascending => rank,
-            Sequence::Descending => rank.reverse(),
+        match self.sort_direction {
+            SortDirection::Ascending => rank,
+            SortDirection::Descending => rank.reverse(),
         }
         .then_with(|| self.position.cmp(&other.position))
     }

@@ -38,10 +38,10 @@ const ATTEMPTS_MAX: usize = 100;
 /// Why a read failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// An error for the client.
+    /// Return this error to the client.
     #[error(transparent)]
     Etcd(#[from] EtcdError),
-    /// The engine failed: the member must stop.
+    /// The engine failed. Fail the request; on the apply thread, the member must stop.
     #[error(transparent)]
     Engine(#[from] EngineError),
 }
@@ -148,7 +148,7 @@ impl Reader {
     /// The number of live keys at the published revision.
     ///
     /// # Errors
-    /// [`EngineError`] if the engine fails.
+    /// [`EngineError`] if the read fails. Its variants say how to recover.
     pub fn key_count(&self) -> Result<i64, EngineError> {
         self.count_at(&*self.shared, &KeyRange::all(), self.revision())
             .map_err(ScanError::into_engine_error)
@@ -202,7 +202,7 @@ impl Reader {
     /// [`EtcdError::FutureRev`] or [`EtcdError::Compacted`] if the revision is not readable.
     pub fn range_stream_start(&self, request: &RangeRequest) -> Result<RangeCursor, ReadError> {
         let current = self.revision();
-        let revision = readable(request.revision, current, self.compact_revision())?;
+        let revision = resolve_revision(request.revision, current, self.compact_revision())?;
         Ok(RangeCursor {
             reader: self.clone(),
             request: RangeRequest { revision, ..request.clone() },
@@ -243,7 +243,7 @@ impl Reader {
         view: &impl View,
         request: &TxnRequest,
         current: i64,
-    ) -> Result<TxnResponse, Failure> {
+    ) -> Result<TxnResponse, AttemptError> {
         assert!(
             validate::is_read_only(request),
             "a transaction that writes is executed by the apply thread"
@@ -275,7 +275,7 @@ impl Reader {
     /// `max_bytes`, so it always covers at least one.
     ///
     /// # Errors
-    /// [`EtcdError::Compacted`] when `from` is below the compact revision.
+    /// [`EtcdError::Compacted`] if `from` is below the compact revision (cancel the watcher), or [`ReadError::Engine`].
     pub fn events(
         &self,
         from: i64,
@@ -326,7 +326,7 @@ impl Reader {
     /// The pair at [`StoredEvent::previous`], or `None` if it has been compacted.
     ///
     /// # Errors
-    /// [`EngineError`] if the engine fails.
+    /// [`EngineError`] if the read fails. Its variants say how to recover.
     pub fn previous_key_value(
         &self,
         previous: Revision,
@@ -339,14 +339,14 @@ impl Reader {
     }
 
     /// Sets whether the apply thread preloads previous pairs for watchers. Takes effect with the next command.
-    pub fn want_previous(&self, enabled: bool) {
-        self.shared.want_previous.store(enabled, Ordering::Relaxed);
+    pub fn set_preload_prev_kv(&self, enabled: bool) {
+        self.shared.preload_prev_kv.store(enabled, Ordering::Relaxed);
     }
 
     /// Computes HashKV at `revision`, or at the current revision for 0.
     ///
     /// # Errors
-    /// [`EtcdError::Compacted`] and [`EtcdError::FutureRev`] for a revision that cannot be hashed.
+    /// [`EtcdError::FutureRev`] or [`EtcdError::Compacted`] if the revision is not readable, or [`ReadError::Engine`].
     pub fn hash_kv(&self, revision: i64) -> Result<HashKv, ReadError> {
         for _ in 0..ATTEMPTS_MAX {
             let finished = self.finished_compact_revision();
@@ -364,20 +364,20 @@ impl Reader {
                 requested => requested,
             };
             let engine = &*self.shared.engine;
-            let purpose = hash::Purpose::Call;
+            let purpose = hash::Purpose::HashKv;
             let hash = hash::hash_at(engine, hash_revision, compact_revision, finished, purpose)?;
             if self.compact_revision() == compact_revision {
                 return Ok(HashKv { hash, revision: current, compact_revision, hash_revision });
             }
         }
-        Err(overtaken().into())
+        Err(retries_exhausted().into())
     }
 
     /// The hash that etcd computes while compacting from `previous` (-1 for the first compaction) to `revision`. Call
     /// this before that compaction deletes anything.
     ///
     /// # Errors
-    /// [`EngineError`] if the engine fails.
+    /// [`EngineError`] if the read fails. Its variants say how to recover.
     pub fn hash_of_compaction(&self, previous: i64, revision: i64) -> Result<u32, EngineError> {
         let finished = self.finished_compact_revision();
         let purpose = hash::Purpose::Compaction;
@@ -387,7 +387,7 @@ impl Reader {
     /// Hashes everything that clients can change. Stable across restarts.
     ///
     /// # Errors
-    /// [`EngineError`] if the engine fails.
+    /// [`EngineError`] if the read fails. Its variants say how to recover.
     pub fn hash(&self) -> Result<u32, EngineError> {
         hash::hash_all(&*self.shared.engine, self.revision())
     }
@@ -395,7 +395,7 @@ impl Reader {
     /// Looks up a lease.
     ///
     /// # Errors
-    /// [`EngineError`] if the engine fails.
+    /// [`EngineError`] if the read fails. Its variants say how to recover.
     pub fn lease(&self, id: i64) -> Result<Option<LeaseRecord>, EngineError> {
         let key = LeaseRecord::row_key(id);
         match self.shared.engine.get_row(Table::Lease, &key)? {
@@ -407,7 +407,7 @@ impl Reader {
     /// All leases, in no particular order.
     ///
     /// # Errors
-    /// [`EngineError`] if the engine fails.
+    /// [`EngineError`] if the read fails. Its variants say how to recover.
     pub fn leases(&self) -> Result<Vec<LeaseRecord>, EngineError> {
         let rows = self.scan_rows(Table::Lease, b"")?;
         rows.iter().map(|(key, value)| Ok(LeaseRecord::decode(key, value)?)).collect()
@@ -416,7 +416,7 @@ impl Reader {
     /// The keys that are attached to a lease, in order.
     ///
     /// # Errors
-    /// [`EngineError`] if the engine fails.
+    /// [`EngineError`] if the read fails. Its variants say how to recover.
     pub fn lease_keys(&self, id: i64) -> Result<Vec<Bytes>, EngineError> {
         let rows = self.scan_rows(Table::LeaseKeys, &id.to_be_bytes())?;
         rows.iter().map(|(key, _)| Ok(lease_rows::attached_key(key)?)).collect()
@@ -425,7 +425,7 @@ impl Reader {
     /// Reads a committed row of an auxiliary table.
     ///
     /// # Errors
-    /// [`EngineError`] if the engine fails.
+    /// [`EngineError`] if the read fails. Its variants say how to recover.
     pub fn get_row(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         self.shared.engine.get_row(table, key)
     }
@@ -433,7 +433,7 @@ impl Reader {
     /// The committed rows of an auxiliary table with this key prefix, in order.
     ///
     /// # Errors
-    /// [`EngineError`] if the engine fails.
+    /// [`EngineError`] if the read fails. Its variants say how to recover.
     pub fn scan_rows(
         &self,
         table: Table,
@@ -451,7 +451,7 @@ impl Reader {
     /// The size of the store. Never zero.
     ///
     /// # Errors
-    /// [`EngineError`] if the engine fails.
+    /// [`EngineError`] if the read fails. Its variants say how to recover.
     pub fn size(&self) -> Result<StoreSize, EngineError> {
         let logical_bytes = self.logical_bytes() + EMPTY_STORE_BYTES;
         let engine = self.shared.engine.size()?;
@@ -479,7 +479,7 @@ impl Reader {
     /// Like [`collect_garbage_step`](Self::collect_garbage_step), but only for compactions up to `revision`.
     ///
     /// # Errors
-    /// [`EngineError`] if the engine fails.
+    /// [`EngineError`] if the engine fails. The member must stop.
     pub fn collect_garbage_step_up_to(
         &self,
         revision: i64,
@@ -493,11 +493,11 @@ impl Reader {
     fn read_at<T>(
         &self,
         requested: i64,
-        mut read: impl FnMut(i64, i64) -> Result<T, Failure>,
+        mut read: impl FnMut(i64, i64) -> Result<T, AttemptError>,
     ) -> Result<T, ReadError> {
         for _ in 0..ATTEMPTS_MAX {
             let current = self.revision();
-            let revision = readable(requested, current, self.compact_revision())?;
+            let revision = resolve_revision(requested, current, self.compact_revision())?;
             let result = read(current, revision);
             if self.compact_revision() > revision {
                 match requested {
@@ -507,11 +507,11 @@ impl Reader {
             }
             return match result {
                 Ok(value) => Ok(value),
-                Err(Failure::Etcd(error)) => Err(error.into()),
-                Err(Failure::Scan(error)) => Err(error.into_engine_error().into()),
+                Err(AttemptError::Etcd(error)) => Err(error.into()),
+                Err(AttemptError::Scan(error)) => Err(error.into_engine_error().into()),
             };
         }
-        Err(overtaken().into())
+        Err(retries_exhausted().into())
     }
 
     fn range_at(
@@ -520,7 +520,7 @@ impl Reader {
         request: &RangeRequest,
         current: i64,
         revision: i64,
-    ) -> Result<RangeResponse, Failure> {
+    ) -> Result<RangeResponse, AttemptError> {
         let mut counter = |range: &KeyRange| self.count_at(view, range, revision);
         let result = range::execute(view, request, revision, &mut counter)?;
         Ok(RangeResponse {
@@ -537,14 +537,14 @@ impl Reader {
         view: &impl View,
         request: &RangeRequest,
         current: i64,
-    ) -> Result<RangeResponse, Failure> {
+    ) -> Result<RangeResponse, AttemptError> {
         let requested = request.revision;
         if requested <= 0 {
             return self.range_at(view, request, current, current);
         }
         let result = self.range_at(view, request, current, requested);
         if requested < self.compact_revision() {
-            Err(Failure::Etcd(EtcdError::Compacted))
+            Err(AttemptError::Etcd(EtcdError::Compacted))
         } else {
             result
         }
@@ -565,13 +565,13 @@ impl Reader {
         let (sum, counted, change) = {
             let counts = self.shared.counts.read();
             let sum = counts.sum(range);
-            let changes_max = (sum.whole_keys as usize).saturating_mul(CHANGES_PER_KEY);
+            let changes_max = (sum.full_block_keys as usize).saturating_mul(CHANGES_PER_KEY);
             (sum, counts.revision, counts.recent.net_change(range, revision, changes_max))
         };
-        let Some(change) = change.filter(|_| sum.whole_keys > 0) else {
+        let Some(change) = change.filter(|_| sum.full_block_keys > 0) else {
             return count_live(view, range, revision);
         };
-        let mut count = sum.whole_keys - change;
+        let mut count = sum.full_block_keys - change;
         for partial in &sum.partial {
             count += count_live(view, partial, counted)?;
         }
@@ -618,7 +618,7 @@ impl RangeCursor {
     /// its message size.
     ///
     /// # Errors
-    /// [`EtcdError::Compacted`] if a compaction has passed the stream's revision.
+    /// [`EtcdError::Compacted`] if the stream's revision was compacted, or [`ReadError::Engine`]. End the stream.
     pub fn next_chunk(&mut self, limit_keys: usize) -> Result<RangeChunk, ReadError> {
         let current = self.current;
         if self.request.count_only {
@@ -655,7 +655,11 @@ impl RangeCursor {
     }
 
     /// Reads the pairs and, if the limit makes this the `last` chunk, counts the keys after them.
-    fn read_chunk(&self, revision: i64, last: bool) -> Result<(range::RangeResult, i64), Failure> {
+    fn read_chunk(
+        &self,
+        revision: i64,
+        last: bool,
+    ) -> Result<(range::RangeResult, i64), AttemptError> {
         let view = &*self.reader.shared;
         // The count in the response is replaced below.
         let result = range::execute(view, &self.request, revision, &mut |_| Ok(0))?;
@@ -699,39 +703,39 @@ fn next_key(result: &range::RangeResult) -> Result<Option<Bytes>, EngineError> {
 }
 
 /// Why a read attempt failed.
-enum Failure {
+enum AttemptError {
     Etcd(EtcdError),
     Scan(ScanError),
 }
 
-impl From<EtcdError> for Failure {
+impl From<EtcdError> for AttemptError {
     fn from(error: EtcdError) -> Self {
         Self::Etcd(error)
     }
 }
 
-impl From<ScanError> for Failure {
+impl From<ScanError> for AttemptError {
     fn from(error: ScanError) -> Self {
         Self::Scan(error)
     }
 }
 
-impl From<EngineError> for Failure {
+impl From<EngineError> for AttemptError {
     fn from(error: EngineError) -> Self {
         Self::Scan(error.into())
     }
 }
 
 /// `None` for a read that exceeded its budget.
-fn within_budget<T>(result: Result<T, Failure>) -> Result<Option<T>, Failure> {
+fn within_budget<T>(result: Result<T, AttemptError>) -> Result<Option<T>, AttemptError> {
     match result {
-        Err(Failure::Scan(ScanError::OverBudget)) => Ok(None),
+        Err(AttemptError::Scan(ScanError::OverBudget)) => Ok(None),
         result => result.map(Some),
     }
 }
 
 /// The revision to read at.
-fn readable(requested: i64, current: i64, compacted: i64) -> Result<i64, EtcdError> {
+fn resolve_revision(requested: i64, current: i64, compacted: i64) -> Result<i64, EtcdError> {
     match requested {
         ..=0 => Ok(current),
         requested if requested > current => Err(EtcdError::FutureRev),
@@ -740,7 +744,7 @@ fn readable(requested: i64, current: i64, compacted: i64) -> Result<i64, EtcdErr
     }
 }
 
-fn overtaken() -> EngineError {
+fn retries_exhausted() -> EngineError {
     EngineError::Storage(format!("compactions overtook a read {ATTEMPTS_MAX} times in a row"))
 }
 

@@ -60,7 +60,7 @@ struct Changes {
 }
 
 impl Changes {
-    fn now(&self) -> i64 {
+    fn revision(&self) -> i64 {
         if self.count > 0 { self.begin + 1 } else { self.begin }
     }
 }
@@ -144,7 +144,7 @@ impl ReferenceModel {
                 let resolved = resolve(&self.live, txn);
                 self.check(&resolved)?;
                 let mut response = self.run(&mut changes, &resolved);
-                response.header = header(changes.now());
+                response.header = header(changes.revision());
                 CommandResponse::Txn(response)
             }
             Request::Compaction(request) => {
@@ -173,7 +173,9 @@ impl ReferenceModel {
                 for key in self.lease_keys(revoke.id) {
                     self.write(&mut changes, key, None);
                 }
-                CommandResponse::LeaseRevoke(LeaseRevokeResponse { header: header(changes.now()) })
+                CommandResponse::LeaseRevoke(LeaseRevokeResponse {
+                    header: header(changes.revision()),
+                })
             }
             Request::LeaseCheckpoint(request) => {
                 for checkpoint in &request.checkpoints {
@@ -187,7 +189,7 @@ impl ReferenceModel {
             }
             other => panic!("not a command of the store: {other:?}"),
         };
-        self.revision = changes.now();
+        self.revision = changes.revision();
         Ok(response)
     }
 
@@ -304,12 +306,12 @@ impl ReferenceModel {
 
     fn put(&mut self, changes: &mut Changes, put: &PutRequest) -> PutResponse {
         let previous = self.live.get(&put.key).cloned();
-        let of_previous = previous.clone().unwrap_or_default();
-        let value = if put.ignore_value { of_previous.value } else { put.value.clone() };
-        let lease = if put.ignore_lease { of_previous.lease } else { put.lease };
+        let old = previous.clone().unwrap_or_default();
+        let value = if put.ignore_value { old.value } else { put.value.clone() };
+        let lease = if put.ignore_lease { old.lease } else { put.lease };
         self.write(changes, put.key.clone(), Some((value, lease)));
         PutResponse {
-            header: header(changes.now()),
+            header: header(changes.revision()),
             prev_kv: previous.filter(|_| put.prev_kv).map(|pair| EncodedKeyValue::from(&pair)),
         }
     }
@@ -324,7 +326,7 @@ impl ReferenceModel {
             self.write(changes, pair.key.clone(), None);
         }
         DeleteRangeResponse {
-            header: header(changes.now()),
+            header: header(changes.revision()),
             deleted: deleted.len() as i64,
             prev_kvs: if delete.prev_kv {
                 deleted.iter().map(EncodedKeyValue::from).collect()
@@ -364,8 +366,8 @@ impl ReferenceModel {
     fn range_now(&self, current: i64, request: &RangeRequest) -> RangeResponse {
         let live = match request.revision {
             ..=0 => self.live.clone(),
-            named if named == current => self.live.clone(),
-            named => self.live_at(named),
+            requested if requested == current => self.live.clone(),
+            requested => self.live_at(requested),
         };
         let mut pairs = in_range(&live, &request.key, &request.range_end);
         let count = pairs.len() as i64;
@@ -451,7 +453,7 @@ impl ReferenceModel {
         for op in &txn.ops {
             let response = match op {
                 ResolvedOp::Range(range) => {
-                    OpResponse::ResponseRange(self.range_now(changes.now(), range))
+                    OpResponse::ResponseRange(self.range_now(changes.revision(), range))
                 }
                 ResolvedOp::Put(put) => OpResponse::ResponsePut(self.put(changes, put)),
                 ResolvedOp::Delete(delete) => {

@@ -70,7 +70,7 @@ pub struct StoredEvent {
     /// The record that a watcher with `prev_kv` gets: the key's state one main revision before.
     /// [`Revision::NONE`] when the key did not exist then. It may have been compacted away since.
     pub previous: Revision,
-    /// The pair at `previous`, if it was already loaded or was requested through [`crate::Reader::want_previous`] or
+    /// The pair at `previous`, if it was already loaded, or requested through [`crate::Reader::set_preload_prev_kv`] or
     /// [`crate::Reader::events`].
     pub previous_key_value: Option<EncodedKeyValue>,
 }

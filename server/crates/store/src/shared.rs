@@ -81,7 +81,7 @@ pub(crate) struct Shared {
     /// No key was deleted after this revision. Advanced before the deletion reaches the engine, so that a reader that
     /// missed a row in `latest` knows to check the history index.
     pub last_deletion: AtomicI64,
-    pub want_previous: AtomicBool,
+    pub preload_prev_kv: AtomicBool,
     pub bytes_added: AtomicI64,
     pub bytes_removed: AtomicI64,
     pub garbage: Mutex<Garbage>,

@@ -120,7 +120,7 @@ pub(crate) fn read(
                 path.display()
             )));
         }
-        return Err(reader.damaged("it does not begin as a snapshot"));
+        return Err(reader.damaged("invalid magic number"));
     }
     let mut entries = 0;
     let mut table_rows = 0;
@@ -147,7 +147,7 @@ pub(crate) fn read(
             _ => None,
         };
         if parsed.is_none() {
-            return Err(reader.damaged("a frame with a valid checksum has no valid content"));
+            return Err(reader.damaged("a frame with a valid checksum is malformed"));
         }
     }
 }
@@ -291,12 +291,12 @@ impl Reader<'_> {
         let [a, b, c, d, checksum @ ..] = header;
         let length = u32::from_le_bytes([a, b, c, d]) as usize;
         if length > FRAME_BYTES_MAX {
-            return Err(self.damaged("the length of a frame is above the maximum"));
+            return Err(self.damaged("a frame exceeds the maximum length"));
         }
         let mut payload = vec![0; length];
         self.read_exact(&mut payload)?;
         if crc32c::crc32c(&payload) != u32::from_le_bytes(checksum) {
-            return Err(self.damaged("a checksum is wrong"));
+            return Err(self.damaged("checksum mismatch"));
         }
         Ok(payload.into())
     }
@@ -305,7 +305,7 @@ impl Reader<'_> {
         let mut rest = [0];
         match self.file.read(&mut rest) {
             Ok(0) => Ok(rows),
-            Ok(_) => Err(self.damaged("bytes follow its end")),
+            Ok(_) => Err(self.damaged("trailing bytes")),
             Err(error) => Err(read_failed(self.path)(error)),
         }
     }
@@ -317,7 +317,7 @@ impl Reader<'_> {
                 Ok(())
             }
             Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => {
-                Err(self.damaged("it ends too early"))
+                Err(self.damaged("unexpected end of file"))
             }
             Err(error) => Err(read_failed(self.path)(error)),
         }

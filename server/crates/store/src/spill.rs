@@ -102,7 +102,7 @@ pub(crate) fn roll_back(engine: &dyn Engine, committed: i64) -> Result<(), Engin
         let Some((false, RevisionRecord { previous, key_value })) =
             engine.get_revision(revision)?
         else {
-            return Err(ScanError::Gone(revision).into_engine_error());
+            return Err(ScanError::MissingRecord(revision).into_engine_error());
         };
         bytes += deletion_bytes(&key);
         let Fields { create_revision, version, lease, .. } = encoding::fields(&key_value)?;

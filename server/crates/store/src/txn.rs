@@ -30,13 +30,13 @@ pub(crate) trait CompareState {
     fn count_read(&mut self);
 
     /// Reads one key.
-    fn point(&mut self, key: &[u8], want: NeededData) -> Result<Option<LiveKey>, ScanError>;
+    fn get(&mut self, key: &[u8], needed: NeededData) -> Result<Option<LiveKey>, ScanError>;
 
     /// Visits the keys of a range.
     fn scan(
         &mut self,
         range: &KeyRange,
-        want: NeededData,
+        needed: NeededData,
         visit: &mut dyn FnMut(LiveKey) -> ControlFlow<()>,
     ) -> Result<(), ScanError>;
 }
@@ -49,7 +49,7 @@ pub(crate) fn choose_path(
 ) -> Result<(), ScanError> {
     let mut succeeded = true;
     for compare in &txn.compare {
-        if !holds(state, compare)? {
+        if !evaluate_compare(state, compare)? {
             succeeded = false;
             break;
         }
@@ -84,7 +84,7 @@ impl Applier {
         choose_path(self, txn, &mut path).map_err(ScanError::into_engine_error)?;
         let checked = self.check_txn(txn, &mut path.iter())?;
         // As in etcd, the compares and checks count as a separate read transaction.
-        self.tally.finish_command();
+        self.op_counts.finish_command();
         if let Err(error) = checked {
             return Ok(Err(error));
         }
@@ -127,12 +127,12 @@ impl Applier {
         for op in ops {
             let response = match &op.request {
                 Some(Request::RequestRange(range)) => {
-                    self.tally.ranges += 1;
+                    self.op_counts.ranges += 1;
                     Some(Response::ResponseRange(self.range(write, range)?))
                 }
                 Some(Request::RequestPut(put)) => {
                     let reads = put.ignore_value || put.ignore_lease || put.prev_kv;
-                    self.tally.ranges += u64::from(reads);
+                    self.op_counts.ranges += u64::from(reads);
                     Some(Response::ResponsePut(self.put(write, put)?))
                 }
                 Some(Request::RequestDeleteRange(delete)) => {
@@ -156,10 +156,10 @@ impl Applier {
 
 impl CompareState for Applier {
     fn count_read(&mut self) {
-        self.tally.ranges += 1;
+        self.op_counts.ranges += 1;
     }
 
-    fn point(&mut self, key: &[u8], want: NeededData) -> Result<Option<LiveKey>, ScanError> {
+    fn get(&mut self, key: &[u8], needed: NeededData) -> Result<Option<LiveKey>, ScanError> {
         let Some(live) = self.live_metadata(key)? else {
             return Ok(None);
         };
@@ -170,7 +170,7 @@ impl CompareState for Applier {
             lease: live.lease,
             ..LiveKey::default()
         };
-        if want == NeededData::Pair {
+        if needed == NeededData::Pair {
             live_key.key_value = self.pair_at(live.revision)?;
         }
         Ok(Some(live_key))
@@ -179,11 +179,11 @@ impl CompareState for Applier {
     fn scan(
         &mut self,
         range: &KeyRange,
-        want: NeededData,
+        needed: NeededData,
         visit: &mut dyn FnMut(LiveKey) -> ControlFlow<()>,
     ) -> Result<(), ScanError> {
         let direction = Direction::Forward;
-        scan_live(&self.overlay, range, direction, i64::MAX, want, 0, visit)
+        scan_live(&self.overlay, range, direction, i64::MAX, needed, 0, visit)
     }
 }
 
@@ -200,18 +200,18 @@ impl<V: View> CompareState for StateAt<'_, V> {
         self.reads += 1;
     }
 
-    fn point(&mut self, key: &[u8], want: NeededData) -> Result<Option<LiveKey>, ScanError> {
-        crate::view::get_live(self.view, key, self.revision, want)
+    fn get(&mut self, key: &[u8], needed: NeededData) -> Result<Option<LiveKey>, ScanError> {
+        crate::view::get_live(self.view, key, self.revision, needed)
     }
 
     fn scan(
         &mut self,
         range: &KeyRange,
-        want: NeededData,
+        needed: NeededData,
         visit: &mut dyn FnMut(LiveKey) -> ControlFlow<()>,
     ) -> Result<(), ScanError> {
         let direction = Direction::Forward;
-        scan_live(self.view, range, direction, self.revision, want, 0, visit)
+        scan_live(self.view, range, direction, self.revision, needed, 0, visit)
     }
 }
 
@@ -220,22 +220,22 @@ pub(crate) fn next_branch(path: &mut std::slice::Iter<'_, bool>) -> bool {
     *path.next().expect("the path was computed from the same transaction")
 }
 
-fn holds(state: &mut impl CompareState, compare: &Compare) -> Result<bool, ScanError> {
+fn evaluate_compare(state: &mut impl CompareState, compare: &Compare) -> Result<bool, ScanError> {
     state.count_read();
     let compares_value = compare.target == CompareTarget::Value as i32;
-    let want = if compares_value { NeededData::Pair } else { NeededData::Metadata };
+    let needed = if compares_value { NeededData::Pair } else { NeededData::Metadata };
     let range = KeyRange::new(compare.key.clone(), compare.range_end.clone());
     let mut any_key_exists = false;
     let mut all_hold = true;
     if range.is_single() {
-        if let Some(live) = state.point(&range.start, want)? {
+        if let Some(live) = state.get(&range.start, needed)? {
             any_key_exists = true;
-            all_hold = pair_holds(compare, &live);
+            all_hold = compare_key(compare, &live);
         }
     } else if !range.is_empty() {
-        state.scan(&range, want, &mut |live| {
+        state.scan(&range, needed, &mut |live| {
             any_key_exists = true;
-            all_hold = pair_holds(compare, &live);
+            all_hold = compare_key(compare, &live);
             if all_hold { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })?;
     }
@@ -243,11 +243,11 @@ fn holds(state: &mut impl CompareState, compare: &Compare) -> Result<bool, ScanE
         all_hold
     } else {
         // A missing key has zero for all numeric fields, but fails every value compare.
-        !compares_value && pair_holds(compare, &LiveKey::default())
+        !compares_value && compare_key(compare, &LiveKey::default())
     })
 }
 
-fn pair_holds(compare: &Compare, live: &LiveKey) -> bool {
+fn compare_key(compare: &Compare, live: &LiveKey) -> bool {
     let union = compare.target_union.as_ref();
     let ordering = match CompareTarget::try_from(compare.target) {
         Ok(CompareTarget::Value) => {

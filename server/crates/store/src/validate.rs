@@ -1,6 +1,6 @@
 //! Stateless request validation: etcd's checks, in etcd's order.
 //!
-//! The RPC layer calls these before a command is proposed; the store relies on it.
+//! The RPC layer calls these before proposing a command, and returns any error to the client. The store relies on it.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -9,7 +9,7 @@ use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use metastore_proto::etcdserverpb::request_op::Request;
 use metastore_proto::etcdserverpb::{
-    DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 
 use crate::range::{has_revision_filters, is_default_order};
@@ -91,24 +91,16 @@ pub fn delete_range(request: &DeleteRangeRequest) -> Result<(), EtcdError> {
     if request.key.is_empty() { Err(EtcdError::EmptyKey) } else { Ok(()) }
 }
 
-/// Checks a LeaseGrant. The id may still be 0 here.
-///
-/// # Errors
-/// [`EtcdError::LeaseTTLTooLarge`].
-pub fn lease_grant(request: &LeaseGrantRequest) -> Result<(), EtcdError> {
-    if request.ttl > LEASE_TTL_MAX_SECONDS { Err(EtcdError::LeaseTTLTooLarge) } else { Ok(()) }
-}
-
 /// Checks a Txn. `max_ops` limits the compares and the operations per branch. Nested transactions get what the outer
 /// one leaves.
 ///
 /// # Errors
 /// [`EtcdError::TooManyOps`], [`EtcdError::DuplicateKey`], or the error of an invalid operation.
 pub fn txn(request: &TxnRequest, max_ops: usize) -> Result<(), EtcdError> {
-    txn_operations(request, max_ops, TXN_DEPTH_MAX)?;
+    check_operations(request, max_ops, TXN_DEPTH_MAX)?;
     // Check overlaps after the limit, which bounds their cost.
-    overlaps(&request.success)?;
-    overlaps(&request.failure)?;
+    check_overlaps(&request.success)?;
+    check_overlaps(&request.failure)?;
     Ok(())
 }
 
@@ -132,7 +124,11 @@ fn ranges(request: &TxnRequest) -> impl Iterator<Item = Option<&RangeRequest>> {
     })
 }
 
-fn txn_operations(request: &TxnRequest, max_ops: usize, depth_max: usize) -> Result<(), EtcdError> {
+fn check_operations(
+    request: &TxnRequest,
+    max_ops: usize,
+    depth_max: usize,
+) -> Result<(), EtcdError> {
     let ops = request.compare.len().max(request.success.len()).max(request.failure.len());
     let (Some(ops_left), Some(depth_left)) = (max_ops.checked_sub(ops), depth_max.checked_sub(1))
     else {
@@ -146,7 +142,7 @@ fn txn_operations(request: &TxnRequest, max_ops: usize, depth_max: usize) -> Res
             Some(Request::RequestRange(request)) => range(request)?,
             Some(Request::RequestPut(request)) => put(request)?,
             Some(Request::RequestDeleteRange(request)) => delete_range(request)?,
-            Some(Request::RequestTxn(nested)) => txn_operations(nested, ops_left, depth_left)?,
+            Some(Request::RequestTxn(nested)) => check_operations(nested, ops_left, depth_left)?,
             None => return Err(EtcdError::KeyNotFound),
         }
     }
@@ -161,7 +157,7 @@ struct TouchedKeys {
 }
 
 /// Rejects two puts of the same key, and a put of a key that an earlier or sibling operation deletes.
-fn overlaps(ops: &[RequestOp]) -> Result<TouchedKeys, EtcdError> {
+fn check_overlaps(ops: &[RequestOp]) -> Result<TouchedKeys, EtcdError> {
     let mut touched = TouchedKeys::default();
     for op in ops {
         if let Some(Request::RequestDeleteRange(delete)) = &op.request {
@@ -183,8 +179,8 @@ fn overlaps(ops: &[RequestOp]) -> Result<TouchedKeys, EtcdError> {
 
 impl TouchedKeys {
     fn add_nested(&mut self, nested: &TxnRequest) -> Result<(), EtcdError> {
-        let then = overlaps(&nested.success)?;
-        let otherwise = overlaps(&nested.failure)?;
+        let then = check_overlaps(&nested.success)?;
+        let otherwise = check_overlaps(&nested.failure)?;
         for key in &then.puts {
             self.add_put(key)?;
         }
@@ -302,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn nested_branches_exclude_each_other_and_nothing_else() {
+    fn only_alternative_branches_may_put_the_same_key() {
         let duplicate = Err(EtcdError::DuplicateKey);
         check(vec![nested(vec![put_op("a")], vec![put_op("a")])], Ok(()));
         check(vec![put_op("a"), nested(vec![put_op("a")], vec![])], duplicate);

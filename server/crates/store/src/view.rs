@@ -185,10 +185,9 @@ impl View for BudgetedView<'_> {
 #[derive(Debug)]
 pub(crate) enum ScanError {
     /// A record or its index row is missing. Either a compaction overtook the scan, or the history is corrupt.
-    Gone(Revision),
+    MissingRecord(Revision),
     /// The read needs more work than a [`BudgetedView`] allows.
     OverBudget,
-    /// The engine failed.
     Engine(EngineError),
 }
 
@@ -210,7 +209,7 @@ impl ScanError {
         match self {
             Self::Engine(error) => error,
             Self::OverBudget => EngineError::Storage("a read exceeded its budget".to_owned()),
-            Self::Gone(revision) => EngineError::Corrupt(format!(
+            Self::MissingRecord(revision) => EngineError::Corrupt(format!(
                 "the record of revision {revision} is missing from the history"
             )),
         }
@@ -259,9 +258,9 @@ pub(crate) fn get_live(
     view: &impl View,
     key: &[u8],
     revision: i64,
-    want: NeededData,
+    needed: NeededData,
 ) -> Result<Option<LiveKey>, ScanError> {
-    let mut row = view.latest(key, parts(want))?.filter(|row| existed(row, revision));
+    let mut row = view.latest(key, parts(needed))?.filter(|row| existed(row, revision));
     if row.is_none() && view.last_deletion() > revision {
         // Only the first deletion after `revision` can have removed the key that existed then.
         view.charge(ROWS_PER_LOOKUP)?;
@@ -275,7 +274,7 @@ pub(crate) fn get_live(
         row = first.transpose()?.filter(|row| existed(row, revision));
     }
     let Some(row) = row else { return Ok(None) };
-    Ok(resolve(view, vec![(key, row)], revision, want)?.pop())
+    Ok(resolve(view, vec![(key, row)], revision, needed)?.pop())
 }
 
 /// Visits every key in the range that is live at `revision`, in order. `expected` is how many keys the visitor is
@@ -285,12 +284,12 @@ pub(crate) fn scan_live(
     range: &KeyRange,
     direction: Direction,
     revision: i64,
-    want: NeededData,
+    needed: NeededData,
     expected: usize,
     visit: &mut dyn FnMut(LiveKey) -> ControlFlow<()>,
 ) -> Result<(), ScanError> {
     if range.is_single() {
-        if let Some(live) = get_live(view, &range.start, revision, want)? {
+        if let Some(live) = get_live(view, &range.start, revision, needed)? {
             let _ = visit(live);
         }
         return Ok(());
@@ -305,7 +304,7 @@ pub(crate) fn scan_live(
         let mut keys = Vec::new();
         let mut rows = Vec::new();
         let mut covered = range.clone();
-        view.scan(&range, direction, parts(want), &mut |key, row| {
+        view.scan(&range, direction, parts(needed), &mut |key, row| {
             if existed(&row, revision) {
                 rows.push((keys.len()..keys.len() + key.len(), row));
                 keys.extend_from_slice(key);
@@ -340,7 +339,7 @@ pub(crate) fn scan_live(
             if unsearched.is_none() {
                 present.by_ref().for_each(|row| merged.push(row));
             }
-            let live = resolve(view, merged, revision, want)?;
+            let live = resolve(view, merged, revision, needed)?;
             if live.into_iter().try_for_each(&mut *visit).is_break() {
                 return Ok(());
             }
@@ -412,8 +411,8 @@ fn split_after(range: &KeyRange, direction: Direction, key: &[u8]) -> (KeyRange,
     }
 }
 
-fn parts(want: NeededData) -> RowParts {
-    match want {
+fn parts(needed: NeededData) -> RowParts {
+    match needed {
         NeededData::InlinePair | NeededData::Pair => RowParts::All,
         NeededData::Existence | NeededData::Metadata | NeededData::KeyOnlyPair => {
             RowParts::Metadata
@@ -431,14 +430,14 @@ fn resolve(
     view: &impl View,
     mut rows: Vec<(&[u8], LatestRow)>,
     revision: i64,
-    want: NeededData,
+    needed: NeededData,
 ) -> Result<Vec<LiveKey>, ScanError> {
-    if want != NeededData::Existence {
+    if needed != NeededData::Existence {
         undo_overwrites(view, &mut rows, revision)?;
     }
     let live_key = |(key, row): (&[u8], LatestRow)| {
         let LatestRow { revision, create_revision, version, lease, key_value, .. } = row;
-        let key_value = match want {
+        let key_value = match needed {
             NeededData::Existence | NeededData::Metadata => EncodedKeyValue::default(),
             NeededData::KeyOnlyPair => {
                 let mod_revision = revision.main;
@@ -449,7 +448,7 @@ fn resolve(
         LiveKey { create_revision, revision, version, lease, key_value }
     };
     let mut live: Vec<LiveKey> = rows.into_iter().map(live_key).collect();
-    if want == NeededData::Pair {
+    if needed == NeededData::Pair {
         let missing = live.iter().enumerate().filter(|(_, live)| live.key_value.0.is_empty());
         let missing: Vec<_> = missing.map(|(index, live)| (index, live.revision)).collect();
         load_pairs(view, &missing, |index, pair| live[index].key_value = pair)?;
@@ -471,13 +470,13 @@ fn undo_overwrites(
         return Ok(());
     }
     view.charge(seek_keys.len() * ROWS_PER_LOOKUP)?;
-    let version = seek_keys.iter().zip(view.seek_versions(&seek_keys)?);
+    let versions = seek_keys.iter().zip(view.seek_versions(&seek_keys)?);
     let newer = rows.iter_mut().map(|(_, row)| row).filter(|row| is_newer(row));
-    for (row, (seek_key, version)) in newer.zip(version) {
+    for (row, (seek_key, version)) in newer.zip(versions) {
         match version.filter(|(row_key, _)| history_index::is_same_key(row_key, seek_key)) {
             Some((_, value)) => *row = LatestRow::decode_metadata(&value)?,
             None if row.previous.is_none() => {}
-            None => return Err(ScanError::Gone(row.previous)),
+            None => return Err(ScanError::MissingRecord(row.previous)),
         }
     }
     // An imported history may begin later than the creation of a key.
@@ -499,7 +498,7 @@ pub(crate) fn load_pairs(
         view.charge(std::mem::take(&mut bytes) / BYTES_PER_ROW)?;
         let revisions: Vec<Revision> = lookups.iter().map(|(_, revision)| *revision).collect();
         for ((index, revision), record) in lookups.iter().zip(view.revisions(&revisions)?) {
-            let (_, record) = record.ok_or(ScanError::Gone(*revision))?;
+            let (_, record) = record.ok_or(ScanError::MissingRecord(*revision))?;
             bytes += record.key_value.0.len();
             loaded(*index, record.key_value);
         }

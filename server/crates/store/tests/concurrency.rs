@@ -26,7 +26,7 @@ fn key(number: i64) -> String {
 fn execute(applier: &mut Applier, request: Request) {
     let command = Command { request: Some(request), ..Command::default() };
     let result = applier.execute(&command, 1).expect("the engine works");
-    result.expect("the command is possible");
+    result.expect("the command succeeds");
 }
 
 fn put_op(number: i64) -> RequestOp {
@@ -64,8 +64,8 @@ fn write(applier: &mut Applier) {
 
 fn read(reader: &Reader, round: i64) {
     let limit = [0, 1, 100][(round % 3) as usize];
-    let named = round % 2 == 1;
-    let revision = if named { (reader.revision() - round % 30).max(2) } else { 0 };
+    let is_historical = round % 2 == 1;
+    let revision = if is_historical { (reader.revision() - round % 30).max(2) } else { 0 };
     let request = RangeRequest {
         key: "key-".into(),
         range_end: "key.".into(),
@@ -75,14 +75,14 @@ fn read(reader: &Reader, round: i64) {
         ..RangeRequest::default()
     };
     let response = match reader.range(&request) {
-        Err(ReadError::Etcd(EtcdError::Compacted)) if named => return,
+        Err(ReadError::Etcd(EtcdError::Compacted)) if is_historical => return,
         response => response.expect("it is readable"),
     };
     assert_eq!(response.count, LIVE, "{request:?}");
     if limit == 0 && !request.count_only {
         assert_eq!(response.kvs.len() as i64, LIVE);
         let current = response.header.expect("a header").revision;
-        let at = if named { revision } else { current };
+        let at = if is_historical { revision } else { current };
         for pair in &response.kvs {
             let mod_revision = pair.decode().expect("a stored pair").mod_revision;
             assert!(mod_revision <= at, "{mod_revision} is newer than {at}");
@@ -93,7 +93,8 @@ fn read(reader: &Reader, round: i64) {
 #[test]
 fn reads_are_consistent_during_writes_and_compaction() {
     let engine = Arc::new(MemoryEngine::new());
-    let (mut applier, reader) = open(engine, StoreOptions::default()).expect("it is empty");
+    let (mut applier, reader) =
+        open(engine, StoreOptions::default()).expect("an empty store opens");
     let all = TxnRequest { success: (0..LIVE).map(put_op).collect(), ..TxnRequest::default() };
     execute(&mut applier, Request::Txn(all));
     applier.commit().expect("the engine works");
@@ -124,7 +125,7 @@ fn reads_are_consistent_during_writes_and_compaction() {
             write(&mut applier);
         }));
         done.store(true, Ordering::Release);
-        written.expect("the writer ends");
+        written.expect("the writer does not panic");
     });
     read(&reader, 0);
     reader.hash_kv(0).expect("it is readable");

@@ -15,15 +15,14 @@ const FILE: &str = "memory-engine.snapshot";
 
 fn store(engine: MemoryEngine) -> (Arc<MemoryEngine>, Applier, Reader) {
     let engine = Arc::new(engine);
-    let (applier, reader) =
-        open(engine.clone(), StoreOptions::default()).expect("the engine is sound");
+    let (applier, reader) = open(engine.clone(), StoreOptions::default()).expect("the store opens");
     (engine, applier, reader)
 }
 
 fn execute(applier: &mut Applier, request: Request) {
     let command = Command { request: Some(request), ..Command::default() };
     let result = applier.execute(&command, 1).expect("the engine works");
-    result.expect("the command is possible");
+    result.expect("the command succeeds");
 }
 
 fn put(applier: &mut Applier, key: String, value: &'static str) {
@@ -175,7 +174,7 @@ fn views_are_isolated_from_writes_and_garbage_collection() {
                 later = records_of(second);
                 Ok(())
             })?;
-            assert_eq!(records_of(first), before, "the end of a newer view changes nothing");
+            assert_eq!(records_of(first), before, "dropping a newer view changes nothing");
             Ok(())
         })
         .expect("the engine works");

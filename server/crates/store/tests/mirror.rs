@@ -86,7 +86,10 @@ fn gaps_and_divergence_are_rejected_without_side_effects() {
     });
     let gap = MirrorError::Gap { current: 1, received: 3 };
     assert_eq!(mirror.apply_mirrored(&changes[1]).expect("memory does not fail"), Err(gap));
-    mirror.apply_mirrored(&changes[0]).expect("memory does not fail").expect("the first one fits");
+    mirror
+        .apply_mirrored(&changes[0])
+        .expect("memory does not fail")
+        .expect("the first change applies");
     // Version 2 cannot apply to a key that never existed.
     let pair = changes[1].events[0].kv.take().expect("a put").decode().expect("a pair");
     let pair = metastore_proto::KeyValue { key: "other".into(), ..pair };

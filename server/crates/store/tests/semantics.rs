@@ -24,7 +24,7 @@ fn a_put_increments_the_version_and_a_delete_resets_it() {
 }
 
 #[test]
-fn previous_pairs_are_those_before_the_change() {
+fn prev_kv_is_the_pair_before_the_change() {
     check(
         r"
         put a 1 prev             -> @2
@@ -70,7 +70,7 @@ fn range_ends_are_exclusive_and_may_be_open_or_inverted() {
 }
 
 #[test]
-fn the_count_ignores_limit_and_filters_and_more_does_not() {
+fn limit_and_filters_affect_the_more_flag_but_not_the_count() {
     check(
         r"
         put a 1
@@ -89,7 +89,7 @@ fn the_count_ignores_limit_and_filters_and_more_does_not() {
 }
 
 #[test]
-fn orders_sort_everything_but_a_target_without_an_order_sorts_the_first_keys() {
+fn sorting_precedes_the_limit_unless_the_order_is_none() {
     check(
         r"
         put a 9

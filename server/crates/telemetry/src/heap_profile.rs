@@ -27,7 +27,7 @@ const STACKS_MAX: usize = 16 << 10;
 /// Slots of [`FILTER`]. A store of 4 GiB has 8000 live samples, so nearly every other address finds its slot empty.
 const FILTER_SLOTS: usize = 1 << 18;
 
-static IS_ON: AtomicBool = AtomicBool::new(false);
+static ENABLED: AtomicBool = AtomicBool::new(false);
 /// A counting filter of live sample addresses. It lets the free of an unsampled address, the usual case, skip the
 /// lock. A saturated count stays saturated.
 static FILTER: [AtomicU8; FILTER_SLOTS] = [const { AtomicU8::new(0) }; FILTER_SLOTS];
@@ -40,7 +40,7 @@ thread_local! {
     /// The thread's random number state.
     static RANDOM: Cell<u64> = const { Cell::new(0) };
     /// Reentrancy guard: set while the thread is working on the samples.
-    static IS_BUSY: Cell<bool> = const { Cell::new(false) };
+    static IN_PROFILER: Cell<bool> = const { Cell::new(false) };
 }
 
 /// An allocator whose allocations are sampled.
@@ -53,7 +53,7 @@ unsafe impl<A: GlobalAlloc> GlobalAlloc for SamplingAllocator<A> {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         // SAFETY: the caller upholds the inner allocator's requirements.
         let address = unsafe { self.0.alloc(layout) };
-        if IS_ON.load(Ordering::Relaxed) {
+        if ENABLED.load(Ordering::Relaxed) {
             on_alloc(address, layout.size());
         }
         address
@@ -63,7 +63,7 @@ unsafe impl<A: GlobalAlloc> GlobalAlloc for SamplingAllocator<A> {
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         // SAFETY: as above.
         let address = unsafe { self.0.alloc_zeroed(layout) };
-        if IS_ON.load(Ordering::Relaxed) {
+        if ENABLED.load(Ordering::Relaxed) {
             on_alloc(address, layout.size());
         }
         address
@@ -71,7 +71,7 @@ unsafe impl<A: GlobalAlloc> GlobalAlloc for SamplingAllocator<A> {
 
     #[inline]
     unsafe fn realloc(&self, address: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        if !IS_ON.load(Ordering::Relaxed) {
+        if !ENABLED.load(Ordering::Relaxed) {
             // SAFETY: as above.
             return unsafe { self.0.realloc(address, layout, size) };
         }
@@ -85,7 +85,7 @@ unsafe impl<A: GlobalAlloc> GlobalAlloc for SamplingAllocator<A> {
 
     #[inline]
     unsafe fn dealloc(&self, address: *mut u8, layout: Layout) {
-        if IS_ON.load(Ordering::Relaxed) {
+        if ENABLED.load(Ordering::Relaxed) {
             on_free(address);
         }
         // SAFETY: as above.
@@ -96,7 +96,7 @@ unsafe impl<A: GlobalAlloc> GlobalAlloc for SamplingAllocator<A> {
 /// Starts sampling for the rest of the process's lifetime.
 pub fn start() {
     SAMPLES.lock().expect("nothing panics while it holds the samples").get_or_insert_default();
-    IS_ON.store(true, Ordering::Relaxed);
+    ENABLED.store(true, Ordering::Relaxed);
 }
 
 /// The samples and their stacks.
@@ -184,12 +184,12 @@ fn next_interval() -> u64 {
 
 /// Runs `work` without sampling its allocations. A nested call returns `None` without running it.
 fn without_sampling<R>(work: impl FnOnce() -> R) -> Option<R> {
-    let was_busy = IS_BUSY.try_with(|busy| busy.replace(true)).unwrap_or(true);
+    let was_busy = IN_PROFILER.try_with(|busy| busy.replace(true)).unwrap_or(true);
     if was_busy {
         return None;
     }
     let result = work();
-    let _ = IS_BUSY.try_with(|busy| busy.set(false));
+    let _ = IN_PROFILER.try_with(|busy| busy.set(false));
     Some(result)
 }
 
@@ -231,30 +231,30 @@ impl Samples {
         if self.totals.is_empty() {
             self.totals.push(Total::default());
         }
-        let number = match self.stack_ids.get(frames) {
-            Some(number) => *number,
+        let stack_id = match self.stack_ids.get(frames) {
+            Some(stack_id) => *stack_id,
             None if self.stack_ids.len() == STACKS_MAX => 0,
             None => {
-                let number = self.totals.len();
-                self.stack_ids.insert(frames.into(), number);
+                let stack_id = self.totals.len();
+                self.stack_ids.insert(frames.into(), stack_id);
                 self.totals.push(Total::default());
-                number
+                stack_id
             }
         };
-        let total = &mut self.totals[number];
+        let total = &mut self.totals[stack_id];
         total.allocated.add(1.0, weight(size));
         total.live.add(1.0, weight(size));
-        self.live.insert(address, (size, number));
+        self.live.insert(address, (size, stack_id));
         // A saturated count stays saturated.
         let _ = slot(address)
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| count.checked_add(1));
     }
 
     fn record_free(&mut self, address: usize) {
-        let Some((size, number)) = self.live.remove(&address) else {
+        let Some((size, stack_id)) = self.live.remove(&address) else {
             return;
         };
-        self.totals[number].live.add(-1.0, weight(size));
+        self.totals[stack_id].live.add(-1.0, weight(size));
         let _ = slot(address).fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| {
             (count != u8::MAX).then_some(count.saturating_sub(1))
         });
@@ -273,16 +273,16 @@ pub enum View {
 /// The encoded `perftools.profiles.Profile`, or `None` before [`start`]. Symbolization takes seconds.
 #[must_use]
 pub fn heap_profile(view: View) -> Option<Vec<u8>> {
-    if !IS_ON.load(Ordering::Relaxed) {
+    if !ENABLED.load(Ordering::Relaxed) {
         return None;
     }
     // Symbolize without the lock, since that is slow and allocates.
     let (stack_ids, totals) =
         with_samples(|samples| (samples.stack_ids.clone(), samples.totals.clone()))?;
     let mut tables = Tables::default();
-    tables.text("");
+    tables.intern("");
     let mut kind =
-        |kind, unit| messages::ValueType { kind: tables.text(kind), unit: tables.text(unit) };
+        |kind, unit| messages::ValueType { kind: tables.intern(kind), unit: tables.intern(unit) };
     let sample_types = vec![
         kind("alloc_objects", "count"),
         kind("alloc_space", "bytes"),
@@ -294,7 +294,7 @@ pub fn heap_profile(view: View) -> Option<Vec<u8>> {
     let empty: Box<[usize]> = Box::default();
     let samples = stack_ids
         .iter()
-        .map(|(frames, number)| (frames, totals[*number]))
+        .map(|(frames, stack_id)| (frames, totals[*stack_id]))
         .chain(totals.first().map(|rest| (&empty, *rest)))
         .filter(|(_, total)| total.allocated.count > 0.0)
         .map(|(frames, total)| messages::Sample {
@@ -311,7 +311,7 @@ pub fn heap_profile(view: View) -> Option<Vec<u8>> {
             labels: Vec::new(),
         })
         .collect();
-    Some(tables.complete(messages::Profile {
+    Some(tables.finish(messages::Profile {
         sample_types,
         samples,
         period_type: Some(period_type),
@@ -339,7 +339,7 @@ fn locations(tables: &mut Tables, frames: &[usize]) -> Vec<u64> {
             is_allocator_frame &=
                 ["heap_profile", "backtrace::", "GlobalAlloc", "__rust_", "__rustc"]
                     .iter()
-                    .any(|inside| name.contains(inside));
+                    .any(|marker| name.contains(marker));
             let file = symbol.filename().map(|path| path.display().to_string()).unwrap_or_default();
             let function = tables.function(&name, &system_name, &file);
             lines.push((function, symbol.lineno().map_or(0, i64::from)));
@@ -400,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn intervals_are_random_and_of_the_right_length() {
+    fn the_mean_interval_is_the_sampling_period() {
         let count = 10_000_u64;
         let sum: u64 = (0..count).map(|_| next_interval()).sum();
         let mean = (sum / count) as f64;

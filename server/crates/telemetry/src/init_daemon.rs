@@ -44,7 +44,7 @@ mod tests {
         let daemon = UnixDatagram::bind_addr(address).expect("the name is free");
         notify(Some(variable)).expect("the socket has a listener");
         let mut received = [0; 100];
-        let length = daemon.recv(&mut received).expect("a message waits");
+        let length = daemon.recv(&mut received).expect("a message is queued");
         assert_eq!(&received[..length], READY);
     }
 

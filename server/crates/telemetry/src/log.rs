@@ -156,8 +156,7 @@ static SINK: OnceLock<Arc<Sink>> = OnceLock::new();
 /// [`record`] writes JSON to standard error.
 ///
 /// # Errors
-///
-/// If a log file cannot be opened.
+/// An I/O error that names the log file that cannot be opened. Treat it as fatal.
 pub fn init(options: &LogOptions) -> Result<(), std::io::Error> {
     let sink = Arc::new(Sink::open(options)?);
     if SINK.set(Arc::clone(&sink)).is_ok() {

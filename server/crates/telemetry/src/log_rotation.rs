@@ -71,7 +71,7 @@ impl RotationOptions {
     /// Parses the option.
     ///
     /// # Errors
-    /// With etcd's text, if the JSON is malformed or a value has the wrong type.
+    /// [`RotationError::Malformed`] for bad JSON, or [`RotationError::Invalid`] for a wrong type. Fix the option.
     pub fn parse(text: &str) -> Result<Self, RotationError> {
         serde_json::from_str(text).map_err(|error| match error.classify() {
             serde_json::error::Category::Data => RotationError::Invalid(error),
@@ -107,7 +107,11 @@ impl RotatingFile {
         }
         let rotating = Self {
             current: Mutex::new(Current::open(path)?),
-            files: Arc::new(LogFiles { path: path.to_owned(), options, cleaning: Mutex::new(()) }),
+            files: Arc::new(LogFiles {
+                path: path.to_owned(),
+                options,
+                cleanup_lock: Mutex::new(()),
+            }),
         };
         rotating.files.start_clean_up();
         Ok(rotating)
@@ -137,8 +141,7 @@ impl RotatingFile {
 struct LogFiles {
     path: PathBuf,
     options: RotationOptions,
-    /// Held by the thread that cleans up.
-    cleaning: Mutex<()>,
+    cleanup_lock: Mutex<()>,
 }
 
 impl LogFiles {
@@ -198,7 +201,7 @@ impl LogFiles {
     /// Removes and compresses backups. Failures are retried at the next rotation: a full log directory must not stop a
     /// member.
     fn clean_up(&self) {
-        let _cleaning = self.cleaning.lock();
+        let _guard = self.cleanup_lock.lock();
         let days = u32::try_from(self.options.max_age_days).unwrap_or(u32::MAX);
         let cutoff = SystemTime::now().checked_sub(DAY.saturating_mul(days));
         for (position, path) in self.backups().into_iter().enumerate() {
@@ -266,8 +269,8 @@ mod tests {
         fs::remove_file(&path).expect("it exists");
         file.write(&line).expect("a deleted file is recreated");
         drop(file);
-        let again = RotatingFile::open(&path, RotationOptions::default()).expect("as before");
-        assert_eq!(again.current.lock().bytes, current, "it appends to the file");
+        let reopened = RotatingFile::open(&path, RotationOptions::default()).expect("as before");
+        assert_eq!(reopened.current.lock().bytes, current, "it appends to the file");
     }
 
     #[test]

@@ -9,7 +9,7 @@ use prost::Message;
 /// Samples per second of CPU time, as in Go.
 const FREQUENCY_HZ: i32 = 100;
 /// Libraries in which the signal handler must not unwind, because they may hold the loader's lock.
-const NOT_UNWOUND: [&str; 4] = ["libc", "libgcc", "pthread", "vdso"];
+const UNWIND_BLOCKLIST: [&str; 4] = ["libc", "libgcc", "pthread", "vdso"];
 
 /// Why there is no profile.
 #[derive(Debug, thiserror::Error)]
@@ -29,7 +29,7 @@ pub enum ProfileError {
 pub async fn cpu_profile(duration: Duration) -> Result<Vec<u8>, ProfileError> {
     let guard = ProfilerGuardBuilder::default()
         .frequency(FREQUENCY_HZ)
-        .blocklist(&NOT_UNWOUND)
+        .blocklist(&UNWIND_BLOCKLIST)
         .build()
         .map_err(|error| ProfileError::Start(error.to_string()))?;
     tokio::time::sleep(duration).await;
@@ -131,7 +131,7 @@ pub(super) mod messages {
 #[derive(Default)]
 pub(super) struct Tables {
     strings: HashMap<String, i64>,
-    list: Vec<String>,
+    string_list: Vec<String>,
     functions: HashMap<(i64, i64), u64>,
     function_list: Vec<messages::Function>,
     locations: HashMap<Vec<(u64, i64)>, u64>,
@@ -140,21 +140,21 @@ pub(super) struct Tables {
 
 impl Tables {
     /// Interns a string. The first one, index 0, must be the empty string.
-    pub(super) fn text(&mut self, text: &str) -> i64 {
+    pub(super) fn intern(&mut self, text: &str) -> i64 {
         if let Some(position) = self.strings.get(text) {
             return *position;
         }
-        let position = i64::try_from(self.list.len()).unwrap_or(i64::MAX);
+        let position = i64::try_from(self.string_list.len()).unwrap_or(i64::MAX);
         self.strings.insert(text.to_owned(), position);
-        self.list.push(text.to_owned());
+        self.string_list.push(text.to_owned());
         position
     }
 
     /// Interns a function, given its demangled and mangled names.
     pub(super) fn function(&mut self, name: &str, system_name: &str, file: &str) -> u64 {
-        let name = self.text(name);
-        let system_name = self.text(system_name);
-        let file = self.text(file);
+        let name = self.intern(name);
+        let system_name = self.intern(system_name);
+        let file = self.intern(file);
         let next = self.function_list.len() as u64 + 1;
         let id = *self.functions.entry((system_name, file)).or_insert(next);
         if id == next {
@@ -189,16 +189,14 @@ impl Tables {
         }
         id
     }
-}
 
-impl Tables {
     /// Encodes the profile, timestamped now.
-    pub(super) fn complete(self, profile: messages::Profile) -> Vec<u8> {
+    pub(super) fn finish(self, profile: messages::Profile) -> Vec<u8> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
         messages::Profile {
             locations: self.location_list,
             functions: self.function_list,
-            strings: self.list,
+            strings: self.string_list,
             time_nanoseconds: now.map_or(0, nanoseconds),
             ..profile
         }
@@ -208,13 +206,12 @@ impl Tables {
 
 fn encode(report: &Report, duration: Duration) -> Vec<u8> {
     let mut tables = Tables::default();
-    // The first string must be empty.
-    tables.text("");
+    tables.intern("");
     let count_type =
-        messages::ValueType { kind: tables.text("samples"), unit: tables.text("count") };
+        messages::ValueType { kind: tables.intern("samples"), unit: tables.intern("count") };
     let time_type =
-        messages::ValueType { kind: tables.text("cpu"), unit: tables.text("nanoseconds") };
-    let thread = tables.text("thread");
+        messages::ValueType { kind: tables.intern("cpu"), unit: tables.intern("nanoseconds") };
+    let thread = tables.intern("thread");
     let period = 1_000_000_000 / i64::from(FREQUENCY_HZ);
     let samples = report
         .data
@@ -226,7 +223,7 @@ fn encode(report: &Report, duration: Duration) -> Vec<u8> {
                 values: vec![count, count.saturating_mul(period)],
                 labels: vec![messages::Label {
                     key: thread,
-                    text: tables.text(&frames.thread_name_or_id()),
+                    text: tables.intern(&frames.thread_name_or_id()),
                 }],
             }
         })
@@ -239,7 +236,7 @@ fn encode(report: &Report, duration: Duration) -> Vec<u8> {
         period,
         ..Default::default()
     };
-    tables.complete(profile)
+    tables.finish(profile)
 }
 
 fn nanoseconds(time: Duration) -> i64 {

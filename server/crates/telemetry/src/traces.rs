@@ -39,7 +39,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_millis(300);
 /// The instrumentation's name in traces.
 const SCOPE: &str = "go.etcd.io/etcd";
 
-static ON: AtomicBool = AtomicBool::new(false);
+static ENABLED: AtomicBool = AtomicBool::new(false);
 static STATE: OnceLock<State> = OnceLock::new();
 
 struct State {
@@ -52,7 +52,7 @@ struct State {
 /// collector only loses traces.
 ///
 /// # Errors
-/// If the address is invalid.
+/// [`ExporterBuildError`] if the address is invalid. Fix the option.
 pub fn start(options: &TraceOptions) -> Result<(), ExporterBuildError> {
     let exporter = SpanExporter::builder()
         .with_tonic()
@@ -78,7 +78,7 @@ pub fn start(options: &TraceOptions) -> Result<(), ExporterBuildError> {
         propagator: TraceContextPropagator::new(),
     };
     if STATE.set(state).is_ok() {
-        ON.store(true, Ordering::Relaxed);
+        ENABLED.store(true, Ordering::Relaxed);
     }
     Ok(())
 }
@@ -93,8 +93,8 @@ pub fn stop() {
 }
 
 /// Whether traces are sent.
-pub fn is_on() -> bool {
-    ON.load(Ordering::Relaxed)
+pub fn is_enabled() -> bool {
+    ENABLED.load(Ordering::Relaxed)
 }
 
 struct Headers<'a>(&'a HeaderMap);
@@ -115,7 +115,7 @@ pub struct CallSpan(Context);
 impl CallSpan {
     /// Starts a call's span, as a child of the caller's if it sent one. `None` while tracing is disabled.
     pub fn start(path: &'static str, headers: &HeaderMap) -> Option<Self> {
-        if !is_on() {
+        if !is_enabled() {
             return None;
         }
         let state = STATE.get()?;
@@ -161,7 +161,7 @@ pub async fn in_span<F: Future>(
     attributes: impl FnOnce() -> Vec<KeyValue>,
     future: F,
 ) -> F::Output {
-    let Some(state) = is_on().then(|| STATE.get()).flatten() else {
+    let Some(state) = is_enabled().then(|| STATE.get()).flatten() else {
         return future.await;
     };
     let builder = state.tracer.span_builder(name).with_attributes(attributes());
@@ -177,7 +177,7 @@ pub async fn in_span<F: Future>(
 
 /// Adds an event to the current span.
 pub fn event(name: &'static str) {
-    if is_on() {
+    if is_enabled() {
         Context::map_current(|context| context.span().add_event(name, Vec::new()));
     }
 }

@@ -29,32 +29,32 @@ const KNOWN_OPTIONS: [&str; 4] = ["sign-method", "pub-key", "priv-key", "ttl"];
 const METHODS: [(&str, Method); 13] = {
     use SignatureScheme as S;
     const RSA: AlgorithmIdentifier = alg_id::RSA_ENCRYPTION;
-    const fn pair(scheme: S, key: AlgorithmIdentifier) -> Method {
-        Method::Pair { scheme, key }
+    const fn asymmetric(scheme: S, key: AlgorithmIdentifier) -> Method {
+        Method::Asymmetric { scheme, key }
     }
     [
-        ("RS256", pair(S::RSA_PKCS1_SHA256, RSA)),
-        ("RS384", pair(S::RSA_PKCS1_SHA384, RSA)),
-        ("RS512", pair(S::RSA_PKCS1_SHA512, RSA)),
-        ("PS256", pair(S::RSA_PSS_SHA256, RSA)),
-        ("PS384", pair(S::RSA_PSS_SHA384, RSA)),
-        ("PS512", pair(S::RSA_PSS_SHA512, RSA)),
-        ("ES256", pair(S::ECDSA_NISTP256_SHA256, alg_id::ECDSA_P256)),
-        ("ES384", pair(S::ECDSA_NISTP384_SHA384, alg_id::ECDSA_P384)),
-        ("ES512", pair(S::ECDSA_NISTP521_SHA512, alg_id::ECDSA_P521)),
-        ("EdDSA", pair(S::ED25519, alg_id::ED25519)),
-        ("HS256", Method::Secret(hmac::HMAC_SHA256)),
-        ("HS384", Method::Secret(hmac::HMAC_SHA384)),
-        ("HS512", Method::Secret(hmac::HMAC_SHA512)),
+        ("RS256", asymmetric(S::RSA_PKCS1_SHA256, RSA)),
+        ("RS384", asymmetric(S::RSA_PKCS1_SHA384, RSA)),
+        ("RS512", asymmetric(S::RSA_PKCS1_SHA512, RSA)),
+        ("PS256", asymmetric(S::RSA_PSS_SHA256, RSA)),
+        ("PS384", asymmetric(S::RSA_PSS_SHA384, RSA)),
+        ("PS512", asymmetric(S::RSA_PSS_SHA512, RSA)),
+        ("ES256", asymmetric(S::ECDSA_NISTP256_SHA256, alg_id::ECDSA_P256)),
+        ("ES384", asymmetric(S::ECDSA_NISTP384_SHA384, alg_id::ECDSA_P384)),
+        ("ES512", asymmetric(S::ECDSA_NISTP521_SHA512, alg_id::ECDSA_P521)),
+        ("EdDSA", asymmetric(S::ED25519, alg_id::ED25519)),
+        ("HS256", Method::Hmac(hmac::HMAC_SHA256)),
+        ("HS384", Method::Hmac(hmac::HMAC_SHA384)),
+        ("HS512", Method::Hmac(hmac::HMAC_SHA512)),
     ]
 };
 
 #[derive(Clone, Copy)]
 enum Method {
-    /// Asymmetric: the private key signs, and the public key verifies.
-    Pair { scheme: SignatureScheme, key: AlgorithmIdentifier },
+    /// The private key signs, and the public key verifies.
+    Asymmetric { scheme: SignatureScheme, key: AlgorithmIdentifier },
     /// HMAC with a shared secret.
-    Secret(hmac::Algorithm),
+    Hmac(hmac::Algorithm),
 }
 
 /// Signs and verifies tokens.
@@ -66,13 +66,13 @@ pub struct JwtProvider {
 }
 
 enum Keys {
-    Pair {
+    Asymmetric {
         scheme: SignatureScheme,
         /// `None` if this member can only verify tokens.
         private: Option<Arc<dyn SigningKey>>,
         public: PublicKey,
     },
-    Secret(hmac::Key),
+    Hmac(hmac::Key),
 }
 
 #[derive(Deserialize)]
@@ -107,15 +107,15 @@ impl Keys {
         let private = read(options, "priv-key")?;
         let public = read(options, "pub-key")?;
         let (scheme, kind) = match method {
-            Method::Pair { scheme, key } => (scheme, key),
-            Method::Secret(algorithm) => {
+            Method::Asymmetric { scheme, key } => (scheme, key),
+            Method::Hmac(algorithm) => {
                 let secret = private.filter(|secret| !secret.is_empty());
                 let secret =
                     secret.ok_or_else(|| missing_key("an HMAC secret is given with priv-key"))?;
-                return Ok(Self::Secret(hmac::Key::new(algorithm, &secret)));
+                return Ok(Self::Hmac(hmac::Key::new(algorithm, &secret)));
             }
         };
-        let wrong =
+        let invalid_key =
             |name: &str, error: &str| TokenOptionsError::invalid(format!("{name}: {error}"));
         if !metastore_certificates::schemes().contains(&scheme) {
             return Err(TokenOptionsError::invalid(
@@ -123,14 +123,14 @@ impl Keys {
             ));
         }
         let private = private.map(|file| signing_key(&file)).transpose();
-        let private = private.map_err(|error| wrong("priv-key", &error.to_string()))?;
+        let private = private.map_err(|error| invalid_key("priv-key", &error.to_string()))?;
         let derived =
             private.as_ref().and_then(|key| PublicKey::from_der(key.public_key()?.as_ref()).ok());
         let configured = public.map(|file| PublicKey::from_pem(&file)).transpose();
-        let configured = configured.map_err(|error| wrong("pub-key", &error.to_string()))?;
+        let configured = configured.map_err(|error| invalid_key("pub-key", &error.to_string()))?;
         for (name, key) in [("priv-key", &derived), ("pub-key", &configured)] {
             if key.as_ref().is_some_and(|key| key.algorithm != kind.as_ref()) {
-                return Err(wrong(name, "the sign-method needs another kind of key"));
+                return Err(invalid_key(name, "the sign-method needs a different key type"));
             }
         }
         let public = match (derived, configured) {
@@ -146,16 +146,16 @@ impl Keys {
             }
         };
         if private.as_ref().is_some_and(|key| key.choose_scheme(&[scheme]).is_none()) {
-            return Err(wrong("priv-key", "the key is too short for the sign-method"));
+            return Err(invalid_key("priv-key", "the key is too short for the sign-method"));
         }
-        Ok(Self::Pair { scheme, private, public })
+        Ok(Self::Asymmetric { scheme, private, public })
     }
 
     /// Signs `text`. Returns `None` without a private key.
     fn sign(&self, text: &str) -> Option<Vec<u8>> {
         match self {
-            Self::Secret(key) => Some(hmac::sign(key, text.as_bytes()).as_ref().to_vec()),
-            Self::Pair { scheme, private, .. } => {
+            Self::Hmac(key) => Some(hmac::sign(key, text.as_bytes()).as_ref().to_vec()),
+            Self::Asymmetric { scheme, private, .. } => {
                 let signer = private.as_ref()?.choose_scheme(&[*scheme])?;
                 let signature = signer
                     .sign(text.as_bytes())
@@ -171,14 +171,14 @@ impl Keys {
 
     fn verify(&self, text: &str, signature: &[u8]) -> bool {
         match self {
-            Self::Secret(key) => hmac::verify(key, text.as_bytes(), signature).is_ok(),
-            Self::Pair { scheme, public, .. } => {
+            Self::Hmac(key) => hmac::verify(key, text.as_bytes(), signature).is_ok(),
+            Self::Asymmetric { scheme, public, .. } => {
                 let sequence = match ecdsa::scalar_bytes(*scheme) {
                     Some(bytes) if signature.len() != 2 * bytes => return false,
                     Some(_) => ecdsa::to_der(signature),
                     None => signature.to_vec(),
                 };
-                public.has_signed(*scheme, text.as_bytes(), &sequence)
+                public.verify_signature(*scheme, text.as_bytes(), &sequence)
             }
         }
     }
@@ -188,7 +188,7 @@ impl JwtProvider {
     /// Creates the provider for `--auth-token jwt,…` and reads its key files.
     ///
     /// # Errors
-    /// [`TokenOptionsError`] if an option is invalid, or a key is missing, unreadable or unsuitable.
+    /// [`TokenOptionsError`] if an option is invalid, or a key is missing, unreadable or unsuitable. Fatal.
     pub fn from_options(options: &BTreeMap<&str, &str>) -> Result<Self, TokenOptionsError> {
         let ttl = match options.get("ttl").filter(|ttl| !ttl.is_empty()) {
             // With a negative TTL, tokens expire immediately.
@@ -371,8 +371,8 @@ mod tests {
             let token = issuer.sign("alice", 7).unwrap();
             let alice = Identity { username: "alice".into(), revision: 7 };
             assert_eq!(issuer.verify(&token), Some(alice.clone()), "{method}");
-            let cut = &token[..token.len() - 8];
-            assert_eq!(issuer.verify(cut), None, "{method}");
+            let truncated = &token[..token.len() - 8];
+            assert_eq!(issuer.verify(truncated), None, "{method}");
 
             let foreign = file(&format!("other-{kind}.key"));
             let other = provider(&[("sign-method", method), ("priv-key", &foreign)]).unwrap();
@@ -380,14 +380,15 @@ mod tests {
             if kind == "secret" {
                 continue;
             }
-            let reader = provider(&[("sign-method", method), ("pub-key", &public)]).unwrap();
-            assert_eq!(reader.verify(&token), Some(alice.clone()), "{method}");
-            assert_eq!(reader.sign("alice", 7), None, "{method}");
+            let verifier = provider(&[("sign-method", method), ("pub-key", &public)]).unwrap();
+            assert_eq!(verifier.verify(&token), Some(alice.clone()), "{method}");
+            assert_eq!(verifier.sign("alice", 7), None, "{method}");
             let both = [("sign-method", method), ("priv-key", &private), ("pub-key", &public)];
             assert!(provider(&both).is_ok(), "{method}");
-            let wrong = [("sign-method", method), ("priv-key", &foreign), ("pub-key", &public)];
+            let mismatched =
+                [("sign-method", method), ("priv-key", &foreign), ("pub-key", &public)];
             assert_eq!(
-                provider(&wrong).err().as_deref(),
+                provider(&mismatched).err().as_deref(),
                 Some("--auth-token: auth: public and private keys don't match"),
                 "{method}"
             );
@@ -416,10 +417,10 @@ mod tests {
             std::fs::write(file("key"), key.serialize_pem()).unwrap();
             std::fs::write(file("certificate"), certificate.pem()).unwrap();
             let (private, public) = (file("key"), file("certificate"));
-            let signs = provider(&[("sign-method", method), ("priv-key", &private)]).unwrap();
-            let reads = provider(&[("sign-method", method), ("pub-key", &public)]).unwrap();
-            let token = signs.sign("alice", 7).unwrap();
-            assert!(reads.verify(&token).is_some(), "{method}");
+            let issuer = provider(&[("sign-method", method), ("priv-key", &private)]).unwrap();
+            let verifier = provider(&[("sign-method", method), ("pub-key", &public)]).unwrap();
+            let token = issuer.sign("alice", 7).unwrap();
+            assert!(verifier.verify(&token).is_some(), "{method}");
         }
         let broken = "-----BEGIN CERTIFICATE-----\nYWJj\n-----END CERTIFICATE-----\n";
         std::fs::write(file("broken"), broken).unwrap();
@@ -464,12 +465,12 @@ mod tests {
         let secret = dir.path().join("secret");
         std::fs::write(&secret, b"binary \xff secret").unwrap();
         let secret = secret.to_str().unwrap();
-        let of = |method, ttl| {
+        let provider_with = |method, ttl| {
             provider(&[("sign-method", method), ("priv-key", secret), ("ttl", ttl)]).unwrap()
         };
-        let provider = of("HS256", "1h");
-        assert!(provider.verify(&of("HS384", "1h").sign("a", 1).unwrap()).is_none());
-        assert!(provider.verify(&of("HS256", "-2s").sign("a", 1).unwrap()).is_none());
+        let provider = provider_with("HS256", "1h");
+        assert!(provider.verify(&provider_with("HS384", "1h").sign("a", 1).unwrap()).is_none());
+        assert!(provider.verify(&provider_with("HS256", "-2s").sign("a", 1).unwrap()).is_none());
         let sign = |claims| provider.sign_claims(&claims).unwrap();
         let good = serde_json::json!({"username": "a", "revision": 3});
         assert_eq!(provider.verify(&sign(good)).map(|identity| identity.revision), Some(3));

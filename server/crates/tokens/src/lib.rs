@@ -74,7 +74,7 @@ impl TokenProvider {
     /// simple tokens; zero means 300 s.
     ///
     /// # Errors
-    /// [`TokenOptionsError`] if an option is invalid, or a key is missing, unreadable or unsuitable.
+    /// [`TokenOptionsError`] if an option is invalid, or a key is missing, unreadable or unsuitable. Fatal.
     pub fn from_options(option: &str, ttl: Duration) -> Result<Self, TokenOptionsError> {
         let (kind, options) = parse_option(option)?;
         match kind {
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn options_of_tokens_are_checked() {
+    fn token_options_are_validated() {
         let ttl = Duration::ZERO;
         for good in ["simple", "simple,anything=1", ""] {
             assert!(TokenProvider::from_options(good, ttl).is_ok(), "{good}");

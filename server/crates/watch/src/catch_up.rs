@@ -21,7 +21,7 @@ const LOCKED_REVISIONS_MAX: usize = 64;
 /// The maximum number of revisions scanned per turn, so that a watcher on rarely changing keys cannot starve others.
 const TURN_REVISIONS_MAX: i64 = 64 << 10;
 
-/// One catch-up turn: up to one response for each of a set of watchers, read in several pieces.
+/// One catch-up turn: up to one response for each of a set of watchers, read in several batches.
 struct Plan {
     epoch: u64,
     history: Arc<dyn History>,
@@ -35,13 +35,13 @@ struct Plan {
     bytes: usize,
     /// There is no room for the next revision.
     full: bool,
-    piece: ChangeSource,
-    readers: Vec<PlanReader>,
+    source: ChangeSource,
+    watchers: Vec<PlanWatcher>,
     groups: Vec<PlanGroup>,
     index: Index<usize>,
 }
 
-/// Where the next piece is read from.
+/// Where the next batch is read from.
 enum ChangeSource {
     Ring { revisions: Vec<Arc<RevisionEvents>>, next: i64 },
     Store { to: i64, bytes_max: usize },
@@ -60,7 +60,7 @@ impl ChangeSource {
     }
 }
 
-struct PlanReader {
+struct PlanWatcher {
     watcher: WatcherKey,
     ticket: u64,
     next: i64,
@@ -89,20 +89,21 @@ pub(crate) fn step(core: &Mutex<Core>) -> Result<bool, EngineError> {
         return Ok(false);
     };
     loop {
-        let short = matches!(&plan.piece, ChangeSource::Ring { revisions, .. } if revisions.len() <= LOCKED_REVISIONS_MAX);
-        let read = if short {
-            plan.read_piece()
+        let is_short = matches!(&plan.source,
+            ChangeSource::Ring { revisions, .. } if revisions.len() <= LOCKED_REVISIONS_MAX);
+        let read = if is_short {
+            plan.read_batch()
         } else {
-            MutexGuard::unlocked(&mut core, || plan.read_piece())
+            MutexGuard::unlocked(&mut core, || plan.read_batch())
         };
         if core.epoch != plan.epoch {
             // A snapshot replaced the history in the meantime. Discard the result, even if it is an error.
-            start_over(&mut core, &plan);
+            requeue(&mut core, &plan);
             return Ok(true);
         }
         match read {
-            Ok(()) if plan.wants_more() => {
-                plan.piece = ChangeSource::choose(&core, plan.next, plan.to)
+            Ok(()) if plan.should_continue() => {
+                plan.source = ChangeSource::choose(&core, plan.next, plan.to)
             }
             // Changes read before the compaction are still delivered. The next turn cancels the watchers.
             Err(HistoryError::Compacted) if plan.next == plan.from => {
@@ -146,8 +147,8 @@ fn plan(core: &mut Core) -> Option<Plan> {
         bytes_max: core.history_bytes_max(),
         bytes: 0,
         full: false,
-        piece: ChangeSource::choose(core, from, to),
-        readers: Vec::new(),
+        source: ChangeSource::choose(core, from, to),
+        watchers: Vec::new(),
         groups: Vec::new(),
         index: Index::new(),
     };
@@ -163,7 +164,7 @@ fn plan(core: &mut Core) -> Option<Plan> {
         let group = *group_of
             .entry(group)
             .or_insert_with(|| plan.add_group(core.groups[group].selector.clone(), next));
-        plan.readers.push(PlanReader { watcher: key, ticket, next, group });
+        plan.watchers.push(PlanWatcher { watcher: key, ticket, next, group });
     }
     Some(plan)
 }
@@ -181,24 +182,24 @@ impl Plan {
         group
     }
 
-    fn wants_more(&self) -> bool {
+    fn should_continue(&self) -> bool {
         // Do not scan across a long gap that no watcher needs.
         let near = self.next + RESPONSE_REVISIONS_MAX as i64;
         let is_waiting = |group: &PlanGroup| group.next.is_none() && group.from <= near;
         self.next <= self.to && !self.full && self.groups.iter().any(is_waiting)
     }
 
-    /// Reads the next piece and adds its events to the matching groups.
-    fn read_piece(&mut self) -> Result<(), HistoryError> {
+    /// Reads the next batch and adds its events to the matching groups.
+    fn read_batch(&mut self) -> Result<(), HistoryError> {
         let compact_revision = self.history.compact_revision();
-        let nothing = ChangeSource::Store { to: 0, bytes_max: 0 };
-        match std::mem::replace(&mut self.piece, nothing) {
+        let placeholder = ChangeSource::Store { to: 0, bytes_max: 0 };
+        match std::mem::replace(&mut self.source, placeholder) {
             ChangeSource::Ring { revisions, next } => {
                 let revisions = revisions.iter().map(Arc::as_ref);
                 self.collect_all(revisions, next, compact_revision)?;
             }
             ChangeSource::Store { to, bytes_max } => {
-                let with_previous = self.groups.iter().any(|group| group.selector.previous);
+                let with_previous = self.groups.iter().any(|group| group.selector.prev_kv);
                 let scan = self.history.events(
                     self.next,
                     to,
@@ -256,7 +257,7 @@ impl Plan {
                     group.next = Some(revision.revision);
                     return;
                 }
-                match encoder.get(group.selector.previous, history.as_ref()) {
+                match encoder.get(group.selector.prev_kv, history.as_ref()) {
                     Ok(encoded) => {
                         *bytes += encoded.len();
                         group.builder.push(revision.revision, encoded);
@@ -283,28 +284,28 @@ fn finish(core: &mut Core, plan: &mut Plan) {
             next: group.next.unwrap_or(scan_end),
         })
         .collect();
-    for reader in &plan.readers {
-        if !still_reading(core, reader) {
+    for planned in &plan.watchers {
+        if !still_reading(core, planned) {
             continue;
         }
-        let scanned = &scanned[reader.group];
-        if scanned.next <= reader.next {
+        let scanned = &scanned[planned.group];
+        if scanned.next <= planned.next {
             // The scan ended before this watcher's revision, so it has not had its turn.
-            let PlanReader { watcher, next, ticket, .. } = *reader;
+            let PlanWatcher { watcher, next, ticket, .. } = *planned;
             core.catch_up.restore(watcher, next, ticket);
             core.watchers[watcher].state = WatcherState::Queued { next, ticket };
             continue;
         }
-        let events = scanned.chunk.since(reader.next);
-        if !events.is_empty() && !core.push_history(reader.watcher, scanned.next - 1, events) {
-            core.pause(reader.watcher, reader.next);
+        let events = scanned.chunk.since(planned.next);
+        if !events.is_empty() && !core.push_history(planned.watcher, scanned.next - 1, events) {
+            core.pause(planned.watcher, planned.next);
             continue;
         }
         let next = scanned.next;
         if next > core.processed {
-            core.sync(reader.watcher, next);
+            core.sync(planned.watcher, next);
         } else {
-            core.enqueue(reader.watcher, next);
+            core.enqueue(planned.watcher, next);
         }
     }
 }
@@ -312,28 +313,28 @@ fn finish(core: &mut Core, plan: &mut Plan) {
 /// Handles a plan whose start has been compacted.
 fn finish_compacted(core: &mut Core, plan: &Plan) {
     let compact_revision = core.history.compact_revision();
-    for reader in &plan.readers {
-        if !still_reading(core, reader) {
+    for planned in &plan.watchers {
+        if !still_reading(core, planned) {
             continue;
         }
-        if reader.next < compact_revision {
-            core.cancel_compacted(reader.watcher, compact_revision);
+        if planned.next < compact_revision {
+            core.cancel_compacted(planned.watcher, compact_revision);
         } else {
-            core.enqueue(reader.watcher, reader.next);
+            core.enqueue(planned.watcher, planned.next);
         }
     }
 }
 
-fn start_over(core: &mut Core, plan: &Plan) {
-    for reader in &plan.readers {
-        if still_reading(core, reader) {
-            core.enqueue(reader.watcher, reader.next);
+fn requeue(core: &mut Core, plan: &Plan) {
+    for planned in &plan.watchers {
+        if still_reading(core, planned) {
+            core.enqueue(planned.watcher, planned.next);
         }
     }
 }
 
 /// Whether the watcher is still in the state that the plan left it in.
-fn still_reading(core: &Core, reader: &PlanReader) -> bool {
-    let expected = WatcherState::Reading { next: reader.next, ticket: reader.ticket };
-    core.watchers.get(reader.watcher).is_some_and(|watcher| watcher.state == expected)
+fn still_reading(core: &Core, planned: &PlanWatcher) -> bool {
+    let expected = WatcherState::Reading { next: planned.next, ticket: planned.ticket };
+    core.watchers.get(planned.watcher).is_some_and(|watcher| watcher.state == expected)
 }

@@ -14,7 +14,7 @@ pub(crate) struct CatchUpQueue {
     by_next: BTreeSet<(i64, u64)>,
     next_ticket: u64,
     /// Whether the turn goes to the watcher that is furthest behind.
-    is_sweep: bool,
+    furthest_behind_first: bool,
 }
 
 impl CatchUpQueue {
@@ -43,14 +43,14 @@ impl CatchUpQueue {
     /// The watcher at whose revision the next scan starts. Alternates between the longest-waiting one, which prevents
     /// starvation, and the one furthest behind, whose scan serves the most others.
     pub(crate) fn first(&self) -> Option<WatcherKey> {
-        if self.is_sweep {
+        if self.furthest_behind_first {
             return self.by_next.first().map(|(_, ticket)| self.order[ticket]);
         }
         self.order.first_key_value().map(|(_, key)| *key)
     }
 
     pub(crate) fn end_turn(&mut self) {
-        self.is_sweep = !self.is_sweep;
+        self.furthest_behind_first = !self.furthest_behind_first;
     }
 
     /// Watchers whose next revision is in `from..to`, by revision.

@@ -19,7 +19,7 @@ pub(crate) struct ChunkBuilder {
 pub(crate) struct Chunk {
     bytes: Bytes,
     /// The offset at which each revision starts.
-    marks: SmallVec<[(i64, usize); 1]>,
+    offsets: SmallVec<[(i64, usize); 1]>,
 }
 
 impl ChunkBuilder {
@@ -29,40 +29,40 @@ impl ChunkBuilder {
 
     pub(crate) fn push(&mut self, revision: i64, encoded: Bytes) {
         debug_assert!(self.parts.last().is_none_or(|last| last.0 <= revision));
-        self.revisions += usize::from(self.begins(revision));
+        self.revisions += usize::from(self.is_new_revision(revision));
         self.parts.push((revision, encoded));
     }
 
     /// Whether an event of `revision` would exceed `revisions_max` revisions.
     pub(crate) fn is_full_for(&self, revision: i64, revisions_max: usize) -> bool {
-        self.revisions == revisions_max && self.begins(revision)
+        self.revisions == revisions_max && self.is_new_revision(revision)
     }
 
-    fn begins(&self, revision: i64) -> bool {
+    fn is_new_revision(&self, revision: i64) -> bool {
         self.parts.last().is_none_or(|last| last.0 != revision)
     }
 
     /// Builds the chunk and resets the builder.
     pub(crate) fn finish(&mut self) -> Chunk {
         self.revisions = 0;
-        let mut marks = SmallVec::new();
+        let mut offsets = SmallVec::new();
         if let [(revision, encoded)] = self.parts.as_mut_slice() {
-            marks.push((*revision, 0));
+            offsets.push((*revision, 0));
             let bytes = std::mem::take(encoded);
             self.parts.clear();
-            return Chunk { bytes, marks };
+            return Chunk { bytes, offsets };
         }
         let length = self.parts.iter().map(|(_, part)| part.len()).sum();
         let mut bytes = BytesMut::with_capacity(length);
         let mut last_revision = 0;
         for (revision, part) in self.parts.drain(..) {
             if revision != last_revision {
-                marks.push((revision, bytes.len()));
+                offsets.push((revision, bytes.len()));
                 last_revision = revision;
             }
             bytes.extend_from_slice(&part);
         }
-        Chunk { bytes: bytes.freeze(), marks }
+        Chunk { bytes: bytes.freeze(), offsets }
     }
 }
 
@@ -71,7 +71,7 @@ impl ChunkBuilder {
 pub(crate) struct LargeChunks {
     bytes: Arc<AtomicUsize>,
     /// Chunks up to this size are not counted, since the stream queues bound them.
-    from_bytes: usize,
+    threshold_bytes: usize,
 }
 
 /// A large chunk's bytes, subtracted from the total on drop.
@@ -93,8 +93,8 @@ impl Drop for Counted {
 }
 
 impl LargeChunks {
-    pub(crate) fn above(from_bytes: usize) -> Self {
-        Self { bytes: Arc::default(), from_bytes }
+    pub(crate) fn above(threshold_bytes: usize) -> Self {
+        Self { bytes: Arc::default(), threshold_bytes }
     }
 
     /// The bytes currently held.
@@ -104,7 +104,7 @@ impl LargeChunks {
 
     /// Counts a chunk if it is large.
     pub(crate) fn track(&self, mut chunk: Chunk) -> Chunk {
-        if chunk.bytes.len() > self.from_bytes {
+        if chunk.bytes.len() > self.threshold_bytes {
             self.bytes.fetch_add(chunk.bytes.len(), Ordering::Relaxed);
             chunk.bytes =
                 Bytes::from_owner(Counted { content: chunk.bytes, bytes: Arc::clone(&self.bytes) });
@@ -116,8 +116,8 @@ impl LargeChunks {
 impl Chunk {
     /// The events from revision `from` on. Empty if all are older.
     pub(crate) fn since(&self, from: i64) -> Bytes {
-        let position = self.marks.partition_point(|(revision, _)| *revision < from);
-        match self.marks.get(position) {
+        let position = self.offsets.partition_point(|(revision, _)| *revision < from);
+        match self.offsets.get(position) {
             Some((_, 0)) => self.bytes.clone(),
             Some((_, offset)) => self.bytes.slice(*offset..),
             None => Bytes::new(),
@@ -131,11 +131,12 @@ impl Chunk {
         from: i64,
         unbatched_max: usize,
     ) -> impl Iterator<Item = (i64, Bytes)> + '_ {
-        let position = self.marks.partition_point(|(revision, _)| *revision < from);
-        let marks = &self.marks[position..];
-        let step = if marks.len() <= unbatched_max { 1 } else { marks.len() };
-        marks.chunks(step).enumerate().map(move |(index, part)| {
-            let end = marks.get((index + 1) * step).map_or(self.bytes.len(), |(_, offset)| *offset);
+        let position = self.offsets.partition_point(|(revision, _)| *revision < from);
+        let offsets = &self.offsets[position..];
+        let step = if offsets.len() <= unbatched_max { 1 } else { offsets.len() };
+        offsets.chunks(step).enumerate().map(move |(index, part)| {
+            let end =
+                offsets.get((index + 1) * step).map_or(self.bytes.len(), |(_, offset)| *offset);
             let last = part.last().map_or(0, |(revision, _)| *revision);
             (last, self.bytes.slice(part[0].1..end))
         })

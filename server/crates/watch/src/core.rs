@@ -73,7 +73,7 @@ pub(crate) struct Watcher {
     pub(crate) fragment: bool,
     progress_notify: bool,
     /// No events were sent since the last periodic progress tick.
-    quiet: bool,
+    is_idle: bool,
     /// The first revision for which this watcher may get a progress notification.
     progress_from: i64,
     is_batched: bool,
@@ -139,7 +139,7 @@ pub(crate) struct Core {
     now: Duration,
     prev_kv_watchers: usize,
     synced: usize,
-    pub(crate) events_sent: u64,
+    pub(crate) responses_sent: u64,
     closed: bool,
     /// Connections to wake when the lock is released.
     pub(crate) wakers: Vec<Waker>,
@@ -170,7 +170,7 @@ impl Core {
             now: Duration::ZERO,
             prev_kv_watchers: 0,
             synced: 0,
-            events_sent: 0,
+            responses_sent: 0,
             closed: false,
             wakers: Vec::new(),
             touched: Vec::new(),
@@ -268,7 +268,7 @@ impl Core {
         stream.queue.push_control(created, &mut self.wakers);
 
         let start = request.start_revision;
-        let previous = selector.previous;
+        let previous = selector.prev_kv;
         let group = self.join_group(selector);
         let watcher = self.watchers.insert(Watcher {
             stream: stream_id,
@@ -277,7 +277,7 @@ impl Core {
             state: WatcherState::Paused { next: start },
             fragment: request.fragment,
             progress_notify: request.progress_notify,
-            quiet: true,
+            is_idle: true,
             progress_from: if start == 0 { visible } else { start },
             is_batched,
         });
@@ -285,13 +285,13 @@ impl Core {
             stream.watchers.insert(watch_id, watcher);
         }
         if previous {
-            self.want_previous();
+            self.add_prev_kv_watcher();
         }
-        self.place(watcher, start, visible);
+        self.start_watcher(watcher, start, visible);
     }
 
     /// Syncs, queues or cancels a new watcher, depending on its start revision.
-    fn place(&mut self, watcher: WatcherKey, start: i64, visible: i64) {
+    fn start_watcher(&mut self, watcher: WatcherKey, start: i64, visible: i64) {
         let compact_revision = self.history.compact_revision();
         if start == 0 {
             self.sync(watcher, visible + 1);
@@ -328,7 +328,7 @@ impl Core {
         let visible = self.visible_revision();
         if self.processed >= visible {
             self.send_progress(stream);
-        } else if !self.progress_requests.iter().any(|requested| requested.0 == stream) {
+        } else if !self.progress_requests.contains(&(stream, visible)) {
             self.progress_requests.push((stream, visible));
         }
     }
@@ -351,15 +351,15 @@ impl Core {
         let Some(stream) = self.streams.get(&stream_id) else {
             return;
         };
-        let all_reached =
-            stream.watchers.values().all(|watcher| self.has_reached(&self.watchers[*watcher]));
-        if all_reached && !stream.watchers.is_empty() {
+        let all_caught_up =
+            stream.watchers.values().all(|watcher| self.is_caught_up(&self.watchers[*watcher]));
+        if all_caught_up && !stream.watchers.is_empty() {
             let output = WatchOutput::progress(INVALID_WATCH_ID, self.processed);
             stream.queue.push_control(output, &mut self.wakers);
         }
     }
 
-    fn has_reached(&self, watcher: &Watcher) -> bool {
+    fn is_caught_up(&self, watcher: &Watcher) -> bool {
         matches!(watcher.state, WatcherState::Synced { .. })
             && self.processed >= watcher.progress_from
     }
@@ -390,11 +390,11 @@ impl Core {
             if !watcher.progress_notify {
                 continue;
             }
-            if watcher.quiet && is_client_reading && self.has_reached(watcher) {
+            if watcher.is_idle && is_client_reading && self.is_caught_up(watcher) {
                 let output = WatchOutput::progress(watcher.watch_id, self.processed);
                 stream.queue.push_control(output, &mut self.wakers);
             }
-            self.watchers[key].quiet = true;
+            self.watchers[key].is_idle = true;
         }
     }
 
@@ -418,7 +418,7 @@ impl Core {
     pub(crate) fn dispatch(&mut self) -> Result<bool, EngineError> {
         let bytes_max = self.options.chunk_bytes_max();
         let taken = self.inbox.take(self.processed, bytes_max, RESPONSE_REVISIONS_MAX);
-        let worked = !taken.revisions.is_empty() || taken.resume_at.is_some();
+        let made_progress = !taken.revisions.is_empty() || taken.resume_at.is_some();
         let first = self.processed + 1;
         // Events are omitted only if they have no watcher, but one may have been created since.
         for omitted in taken.revisions.iter().filter_map(|revision| revision.omitted.as_ref()) {
@@ -434,7 +434,7 @@ impl Core {
             self.unsync_all(resume_at);
         }
         self.send_requested_progress();
-        Ok(worked)
+        Ok(made_progress)
     }
 
     /// Adds a revision's events to the builders of the matching groups.
@@ -447,7 +447,7 @@ impl Core {
                 if !group.selector.passes_filters(event) {
                     return;
                 }
-                match encoder.get(group.selector.previous, self.history.as_ref()) {
+                match encoder.get(group.selector.prev_kv, self.history.as_ref()) {
                     Ok(encoded) => {
                         if group.builder.is_empty() {
                             self.touched.push(key);
@@ -485,9 +485,9 @@ impl Core {
                         break;
                     }
                     next = revision + 1;
-                    self.events_sent += 1;
+                    self.responses_sent += 1;
                     if member.progress_notify {
-                        self.watchers[member.watcher].quiet = false;
+                        self.watchers[member.watcher].is_idle = false;
                     }
                 }
             }
@@ -540,7 +540,7 @@ impl Core {
         self.history = history;
         self.epoch += 1;
         if self.prev_kv_watchers > 0 {
-            self.history.want_previous(true);
+            self.history.set_preload_prev_kv(true);
         }
         self.inbox.restart(revision);
         self.unsync_all(revision);
@@ -577,10 +577,10 @@ impl Core {
         }
     }
 
-    fn want_previous(&mut self) {
+    fn add_prev_kv_watcher(&mut self) {
         self.prev_kv_watchers += 1;
         if self.prev_kv_watchers == 1 {
-            self.history.want_previous(true);
+            self.history.set_preload_prev_kv(true);
         }
     }
 
@@ -673,8 +673,8 @@ impl Core {
         let fragment_limit = watcher.fragment.then_some(self.options.fragment_bytes);
         let accepted = stream.queue.push_events(output, fragment_limit, &mut self.wakers);
         if accepted {
-            watcher.quiet = false;
-            self.events_sent += 1;
+            watcher.is_idle = false;
+            self.responses_sent += 1;
         }
         accepted
     }
@@ -714,10 +714,10 @@ impl Core {
         let Some(watcher) = self.watchers.remove(key) else {
             return;
         };
-        if self.groups[watcher.group].selector.previous {
+        if self.groups[watcher.group].selector.prev_kv {
             self.prev_kv_watchers -= 1;
             if self.prev_kv_watchers == 0 {
-                self.history.want_previous(false);
+                self.history.set_preload_prev_kv(false);
             }
         }
         self.leave_group(watcher.group);

@@ -7,7 +7,7 @@ use metastore_store::{EngineError, EventScan, ReadError, Reader};
 /// Why the history could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum HistoryError {
-    /// The start revision has been compacted.
+    /// The start revision has been compacted. Cancel the watcher.
     #[error("required revision has been compacted")]
     Compacted,
     /// The engine failed. The member must stop.
@@ -39,14 +39,14 @@ pub trait History: Send + Sync + 'static {
     /// The key-value pair written at `previous`, or `None` if it was compacted or is a tombstone.
     ///
     /// # Errors
-    /// [`EngineError`] if the engine fails.
+    /// [`EngineError`] if the engine fails. The member must stop.
     fn previous_key_value(
         &self,
         previous: Revision,
     ) -> Result<Option<EncodedKeyValue>, EngineError>;
 
     /// Sets whether future events should carry their previous key-value pair.
-    fn want_previous(&self, enabled: bool);
+    fn set_preload_prev_kv(&self, enabled: bool);
 }
 
 impl History for Reader {
@@ -80,7 +80,7 @@ impl History for Reader {
         self.previous_key_value(previous)
     }
 
-    fn want_previous(&self, enabled: bool) {
-        self.want_previous(enabled);
+    fn set_preload_prev_kv(&self, enabled: bool) {
+        self.set_preload_prev_kv(enabled);
     }
 }

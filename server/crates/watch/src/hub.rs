@@ -123,7 +123,7 @@ impl Hub {
     /// One step of [`run`](Self::run), for simulations. Returns false if there was nothing to deliver.
     ///
     /// # Errors
-    /// [`EngineError`] if the engine fails.
+    /// [`EngineError`] if the engine fails. The member must stop.
     pub fn dispatch_step(&self) -> Result<bool, EngineError> {
         self.shared.with_core(Core::dispatch)
     }
@@ -131,7 +131,7 @@ impl Hub {
     /// One step of [`run_catch_up`](Self::run_catch_up), for simulations. Returns false if no watcher is behind.
     ///
     /// # Errors
-    /// [`EngineError`] if the engine fails.
+    /// [`EngineError`] if the engine fails. The member must stop.
     pub fn catch_up_step(&self) -> Result<bool, EngineError> {
         let drained = std::mem::take(&mut self.shared.catch_up.lock().drained);
         if !drained.is_empty() {
@@ -140,12 +140,12 @@ impl Hub {
                 core.resume_stream(stream);
             }
         }
-        let worked = catch_up::step(&self.shared.core);
+        let made_progress = catch_up::step(&self.shared.core);
         let wakers = std::mem::take(&mut self.shared.core.lock().wakers);
         for waker in wakers {
             waker.wake();
         }
-        worked
+        made_progress
     }
 
     /// Sends the progress notifications that are due. `now` is monotonic time since any fixed point. Call this several
@@ -191,7 +191,7 @@ impl Hub {
             streams: core.stream_count(),
             watchers: core.watchers.len(),
             slow_watchers: core.watchers.len() - core.synced_count(),
-            responses_sent: core.events_sent,
+            responses_sent: core.responses_sent,
             queued_bytes: core.queued_bytes(),
             queued_events: core.queued_events(),
             inbox_bytes: self.shared.inbox.bytes(),

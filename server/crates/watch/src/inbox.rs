@@ -122,7 +122,6 @@ impl Inbox {
         taken
     }
 
-    /// The published revision.
     pub(crate) fn published(&self) -> i64 {
         self.state.lock().published
     }
@@ -180,7 +179,6 @@ impl Inbox {
         !state.closed
     }
 
-    /// The bytes pending.
     pub(crate) fn bytes(&self) -> usize {
         self.state.lock().bytes
     }

@@ -65,11 +65,11 @@ impl<T: Copy + PartialEq> Index<T> {
         if range.is_single() {
             remove_from(&mut self.keys, &range.start, value);
         } else if let Some(prefix) = prefix_of(range) {
-            let Some(of_length) = self.prefixes.get_mut(&prefix.len()) else {
+            let Some(same_length) = self.prefixes.get_mut(&prefix.len()) else {
                 return;
             };
-            remove_from(of_length, prefix, value);
-            if of_length.is_empty() {
+            remove_from(same_length, prefix, value);
+            if same_length.is_empty() {
                 self.prefixes.remove(&prefix.len());
             }
         } else {
@@ -91,11 +91,11 @@ impl<T: Copy + PartialEq> Index<T> {
         if let Some(values) = self.keys.get(key) {
             values.iter().copied().for_each(&mut visit);
         }
-        for (length, of_length) in &self.prefixes {
+        for (length, same_length) in &self.prefixes {
             let Some(prefix) = key.get(..*length) else {
                 break;
             };
-            if let Some(values) = of_length.get(prefix) {
+            if let Some(values) = same_length.get(prefix) {
                 values.iter().copied().for_each(&mut visit);
             }
         }
@@ -112,11 +112,11 @@ impl<T: Copy + PartialEq> Index<T> {
         if self.keys.contains_key(key) {
             return true;
         }
-        for (length, of_length) in &self.prefixes {
+        for (length, same_length) in &self.prefixes {
             let Some(prefix) = key.get(..*length) else {
                 break;
             };
-            if of_length.contains_key(prefix) {
+            if same_length.contains_key(prefix) {
                 return true;
             }
         }

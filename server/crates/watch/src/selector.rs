@@ -11,7 +11,7 @@ use crate::event::StoredEvent;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Selector {
     pub(crate) range: KeyRange,
-    pub(crate) previous: bool,
+    pub(crate) prev_kv: bool,
     pub(crate) no_put: bool,
     pub(crate) no_delete: bool,
 }
@@ -30,7 +30,7 @@ impl Selector {
         let filters = &request.filters;
         Self {
             range: KeyRange::new(key, request.range_end.clone()),
-            previous: request.prev_kv,
+            prev_kv: request.prev_kv,
             no_put: filters.contains(&(FilterType::Noput as i32)),
             no_delete: filters.contains(&(FilterType::Nodelete as i32)),
         }

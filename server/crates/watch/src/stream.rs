@@ -57,7 +57,7 @@ impl StreamControl {
     }
 
     /// Whether both handles belong to the same stream.
-    pub fn is(&self, other: &Self) -> bool {
+    pub fn same_stream(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.queue, &other.queue)
     }
 

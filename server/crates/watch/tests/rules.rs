@@ -37,7 +37,7 @@ fn created_comes_first_and_then_events_as_they_happen() {
     store.put("other", "x");
     store.delete("k");
     for _ in 0..3 {
-        store.settle();
+        store.run_until_idle();
     }
     assert_eq!(client.all(), ["0 @2: created", "0 @3: PUT k=new (3)", "0 @5: DELETE k (5)"]);
 }
@@ -48,9 +48,9 @@ fn separate_changes_get_separate_responses() {
     let mut client = store.client();
     client.create(&watch_prefix("k"));
     store.put("k1", "a");
-    store.settle();
+    store.run_until_idle();
     store.put("k2", "b");
-    store.settle();
+    store.run_until_idle();
     assert_eq!(client.all(), ["0 @2: PUT k1=a (2)", "0 @3: PUT k2=b (3)"]);
 }
 
@@ -66,7 +66,7 @@ fn changes_published_together_are_batched_only_if_many() {
             let revision = store.put("k", &change.to_string());
             events.push((revision, format!("PUT k={change} ({revision})")));
         }
-        store.settle();
+        store.run_until_idle();
         let expected: Vec<String> = if separate {
             let response = |(revision, event)| format!("0 @{revision}: {event}");
             events.into_iter().map(response).collect()
@@ -88,7 +88,7 @@ fn a_new_watcher_skips_changes_that_were_already_readable() {
     client.stream.create(&watch("k"));
     client.stream.request_progress();
     store.publish();
-    store.settle();
+    store.run_until_idle();
     assert_eq!(client.all(), ["0 @2: created", "-1 @2: progress"]);
 }
 
@@ -101,7 +101,7 @@ fn an_empty_key_is_the_smallest_key() {
     store.put("a", "1");
     store.put("b", "2");
     store.put("\0", "3");
-    store.settle();
+    store.run_until_idle();
     assert_eq!(client.all(), ["0 @2: PUT a=1 (2)", "0 @4: PUT \0=3 (4)", "1 @4: PUT \0=3 (4)"]);
 }
 
@@ -113,7 +113,7 @@ fn a_range_end_of_zero_is_everything_from_the_key_on() {
     client.create(&WatchCreateRequest { range_end: "\0".into(), ..watch("") });
     store.put("a", "1");
     store.put("z", "2");
-    store.settle();
+    store.run_until_idle();
     let mut all = client.all();
     all.sort();
     assert_eq!(all, ["0 @3: PUT z=2 (3)", "1 @2: PUT a=1 (2)", "1 @3: PUT z=2 (3)"]);
@@ -128,7 +128,7 @@ fn an_empty_range_is_rejected() {
         assert_eq!(client.all(), ["-1 @1: created canceled mvcc: watcher range is empty"]);
     }
     store.put("b", "1");
-    store.settle();
+    store.run_until_idle();
     assert_eq!(client.all(), Vec::<String>::new());
 }
 
@@ -198,10 +198,10 @@ fn a_watch_from_a_compacted_revision_is_canceled_after_created() {
     store.compact(4);
     let mut client = store.client();
     client.stream.create(&from(watch("k"), 3));
-    store.settle();
+    store.run_until_idle();
     assert_eq!(client.all(), ["0 @5: created", "0 @0: canceled compact 4"]);
     store.put("k", "6");
-    store.settle();
+    store.run_until_idle();
     assert_eq!(client.all(), Vec::<String>::new());
 }
 
@@ -227,7 +227,7 @@ fn a_compacted_watch_can_still_be_canceled_once_as_in_etcd() {
 }
 
 #[test]
-fn a_watch_may_start_at_the_compact_revision_also_on_a_delete() {
+fn a_watch_may_start_at_the_compact_revision_even_if_it_is_a_delete() {
     // etcd #18089, #19179.
     let mut store = Fixture::new();
     store.put("k", "2");
@@ -237,7 +237,7 @@ fn a_watch_may_start_at_the_compact_revision_also_on_a_delete() {
     store.collect_garbage();
     let mut client = store.client();
     client.stream.create(&with_previous(from(watch("k"), deleted)));
-    store.settle();
+    store.run_until_idle();
     assert_eq!(client.all(), ["0 @4: created", "0 @4: DELETE k (3) PUT k=4 (4)"]);
 }
 
@@ -249,9 +249,9 @@ fn a_past_start_replays_the_history_and_continues_live() {
     store.put("k", "4");
     let mut client = store.client();
     client.stream.create(&from(watch("k"), 2));
-    store.settle();
+    store.run_until_idle();
     store.put("k", "5");
-    store.settle();
+    store.run_until_idle();
     assert_eq!(
         client.all(),
         ["0 @4: created", "0 @4: PUT k=2 (2) PUT k=4 (4)", "0 @5: PUT k=5 (5)"]
@@ -265,10 +265,10 @@ fn a_start_in_the_future_is_quiet_until_then() {
     client.create(&from(watch("k"), 4));
     for value in ["2", "3", "4", "5"] {
         client.stream.request_progress();
-        store.settle();
+        store.run_until_idle();
         store.put("k", value);
     }
-    store.settle();
+    store.run_until_idle();
     let mut all = client.all();
     // Progress is given once revision 4 is reached, not before.
     all.retain(|line| line != "-1 @4: progress");
@@ -282,7 +282,7 @@ fn a_future_start_gets_no_progress_before_it_is_reached() {
     let mut client = store.client();
     client.create(&WatchCreateRequest { progress_notify: true, ..from(watch("k"), 10) });
     store.put("k", "2");
-    store.settle();
+    store.run_until_idle();
     client.stream.request_progress();
     store.hub.tick(Duration::from_secs(10_000));
     assert_eq!(client.all(), Vec::<String>::new());
@@ -300,7 +300,7 @@ fn nothing_comes_after_canceled_and_unknown_ids_are_ignored() {
     client.stream.cancel(1);
     client.stream.cancel(1);
     store.put("k", "3");
-    store.settle();
+    store.run_until_idle();
     assert_eq!(client.all(), ["0 @2: canceled", "1 @2: canceled"]);
     assert_eq!(store.hub.statistics().watchers, 0);
 }
@@ -318,7 +318,7 @@ fn stream_progress_is_sent_only_when_all_watchers_are_synced() {
     client.create(&from(watch("k"), 2));
     client.stream.request_progress();
     assert_eq!(client.all(), Vec::<String>::new(), "one is behind");
-    store.settle();
+    store.run_until_idle();
     client.stream.request_progress();
     assert_eq!(client.all(), ["1 @2: PUT k=2 (2)", "-1 @2: progress"]);
 }
@@ -333,7 +333,7 @@ fn progress_never_overtakes_events() {
     // The hub has not seen revision 2 yet: the response waits for it.
     client.stream.request_progress();
     assert_eq!(client.all(), Vec::<String>::new());
-    store.settle();
+    store.run_until_idle();
     assert_eq!(client.all(), ["0 @2: PUT k=2 (2)", "-1 @2: progress"]);
 }
 
@@ -364,7 +364,7 @@ fn periodic_progress_goes_to_idle_watchers_with_progress_notify() {
     client.create(&notifying("x"));
     client.create(&watch("k"));
     store.put("k", "2");
-    store.settle();
+    store.run_until_idle();
     client.all();
     store.hub.tick(Duration::from_millis(9_999));
     assert_eq!(client.all(), Vec::<String>::new());
@@ -397,7 +397,7 @@ fn all_events_of_a_revision_come_in_one_response() {
     let mut client = store.client();
     client.create(&watch_prefix(""));
     store.apply(txn(&[("a", Some("1")), ("b", Some("2")), ("c", Some("3"))]));
-    store.settle();
+    store.run_until_idle();
     assert_eq!(client.all(), ["0 @2: PUT a=1 (2) PUT b=2 (2) PUT c=3 (2)"]);
 }
 
@@ -409,7 +409,7 @@ fn a_response_has_at_most_a_thousand_revisions() {
     store.publish();
     let mut client = store.client();
     client.create(&from(watch("k"), 1));
-    store.settle();
+    store.run_until_idle();
     let sizes: Vec<usize> =
         std::iter::from_fn(|| client.next()).map(|response| response.events.len()).collect();
     assert_eq!(sizes.iter().sum::<usize>(), 2_500);
@@ -426,7 +426,7 @@ fn fragmentation_is_opt_in_and_respects_the_limit() {
     let keys: Vec<String> = (0..7).map(|number| format!("k{number}")).collect();
     let changes: Vec<_> = keys.iter().map(|key| (key.as_str(), Some(value.as_str()))).collect();
     store.apply(txn(&changes));
-    store.settle();
+    store.run_until_idle();
     let responses: Vec<_> = std::iter::from_fn(|| client.next()).collect();
     let whole: Vec<_> = responses.iter().filter(|response| response.watch_id == 0).collect();
     let parts: Vec<_> = responses.iter().filter(|response| response.watch_id == 1).collect();
@@ -447,9 +447,9 @@ fn filters_drop_events_and_send_nothing_when_nothing_is_left() {
     client.create(&filtered(watch("k"), &[FilterType::Nodelete]));
     client.create(&filtered(watch("k"), &[FilterType::Nodelete, FilterType::Noput]));
     store.put("k", "2");
-    store.settle();
+    store.run_until_idle();
     store.delete("k");
-    store.settle();
+    store.run_until_idle();
     assert_eq!(client.all(), ["1 @2: PUT k=2 (2)", "0 @3: DELETE k (3)"]);
 }
 
@@ -465,7 +465,7 @@ fn prev_kv_is_sent_on_request_except_for_creations() {
             _ => store.put("k", &step.to_string()),
         };
     }
-    store.settle();
+    store.run_until_idle();
     assert_eq!(
         client.all(),
         [
@@ -484,7 +484,7 @@ fn prev_kv_is_sent_on_request_except_for_creations() {
     // The same from the history.
     let mut client = store.client();
     client.create(&with_previous(from(watch("k"), 1)));
-    store.settle();
+    store.run_until_idle();
     assert_eq!(
         client.all(),
         [
@@ -504,7 +504,7 @@ fn previous_values_that_are_compacted_are_left_out() {
     for _ in 0..2 {
         let mut client = store.client();
         client.create(&with_previous(from(watch("k"), 3)));
-        store.settle();
+        store.run_until_idle();
         assert_eq!(client.all(), ["0 @4: PUT k=3 (3) PUT k=4 (4) prev 3"]);
         store.collect_garbage();
     }
@@ -556,7 +556,7 @@ fn a_slow_client_costs_no_memory_and_misses_nothing() {
     let value = "v".repeat(500);
     for _ in 0..2_000 {
         store.put("k", &value);
-        store.settle();
+        store.run_until_idle();
         let now = store.hub.statistics();
         assert!(now.queued_bytes <= 20_000, "{now:?}");
         assert!(now.recent_bytes <= 50_000, "{now:?}");
@@ -566,7 +566,7 @@ fn a_slow_client_costs_no_memory_and_misses_nothing() {
     let mut revisions = [Vec::new(), Vec::new()];
     loop {
         let Some(response) = client.next() else {
-            store.settle();
+            store.run_until_idle();
             match client.next() {
                 Some(response) => track(&mut revisions, &response),
                 None => break,
@@ -599,13 +599,13 @@ fn a_slow_client_that_falls_behind_compaction_is_canceled() {
     let value = "v".repeat(500);
     for _ in 0..200 {
         store.put("k", &value);
-        store.settle();
+        store.run_until_idle();
     }
     store.compact(190);
     let mut all = Vec::new();
     while let Some(response) = client.next() {
         all.push(response);
-        store.settle();
+        store.run_until_idle();
     }
     let last = all.pop().unwrap();
     assert_eq!(show(&last), "0 @0: canceled compact 190");
@@ -624,7 +624,7 @@ fn an_inbox_overflow_makes_all_watchers_catch_up() {
     }
     assert!(store.hub.statistics().inbox_bytes <= 1_000);
     client.stream.request_progress();
-    store.settle();
+    store.run_until_idle();
     let mut revisions = [Vec::new(), Vec::new()];
     while let Some(response) = client.next() {
         track(&mut revisions, &response);
@@ -632,7 +632,7 @@ fn an_inbox_overflow_makes_all_watchers_catch_up() {
     assert_eq!(revisions[0], (2..102).collect::<Vec<i64>>());
     assert_eq!(revisions[1], (30..102).collect::<Vec<i64>>());
     store.put("k", "v");
-    store.settle();
+    store.run_until_idle();
     assert_eq!(client.all(), ["0 @102: PUT k=v (102)", "1 @102: PUT k=v (102)"]);
 }
 
@@ -648,7 +648,7 @@ fn omitted_events_come_from_the_history_and_leave_other_watchers_synced() {
     store.put("other", "v");
     store.hub.dispatch_step().unwrap();
     assert_eq!(client.all(), ["1 @4: PUT other=v (4)"]);
-    store.settle();
+    store.run_until_idle();
     assert_eq!(client.all(), ["0 @4: DELETE k1 (3) DELETE k2 (3)"]);
 }
 
@@ -660,16 +660,16 @@ fn watchers_resume_at_their_revision_after_a_snapshot_install() {
     client.create(&from(watch("k"), 5));
     client.create(&from(watch("k"), 100));
     store.put("k", "2");
-    store.settle();
+    store.run_until_idle();
     assert_eq!(client.all(), ["0 @2: PUT k=2 (2)"]);
     // Another member wrote these; here they arrive as a snapshot.
     store.commit([put("k", "3"), put("k", "4"), put("k", "5")]);
-    store.held_back.clear();
+    store.unpublished.clear();
     store.hub.replace_reader(store.reader.clone());
-    store.settle();
+    store.run_until_idle();
     assert_eq!(client.all(), ["0 @5: PUT k=3 (3) PUT k=4 (4) PUT k=5 (5)", "1 @5: PUT k=5 (5)"]);
     store.put("k", "6");
-    store.settle();
+    store.run_until_idle();
     assert_eq!(client.all(), ["0 @6: PUT k=6 (6)", "1 @6: PUT k=6 (6)"]);
 }
 
@@ -679,9 +679,9 @@ fn an_installed_snapshot_beyond_compaction_cancels() {
     let mut client = store.client();
     client.create(&watch("k"));
     store.commit([put("k", "2"), put("k", "3"), put("k", "4"), compaction(4)]);
-    store.held_back.clear();
+    store.unpublished.clear();
     store.hub.replace_reader(store.reader.clone());
-    store.settle();
+    store.run_until_idle();
     assert_eq!(client.all(), ["0 @0: canceled compact 4"]);
 }
 
@@ -708,7 +708,7 @@ fn identical_watchers_share_their_events() {
     }
     let value = "v".repeat(1_000);
     store.apply(txn(&[("k1", Some(&value)), ("k2", Some(&value))]));
-    store.settle();
+    store.run_until_idle();
     let mut pointers = std::collections::HashSet::new();
     for client in &mut clients {
         let mut context = std::task::Context::from_waker(std::task::Waker::noop());
@@ -768,12 +768,12 @@ fn changes_are_batched_only_if_all_watchers_accept_it() {
     let thread = std::thread::spawn(move || hub.run());
     // The hub may take the changes that it finds at startup before it starts batching.
     let paused = (0..100).any(|_| {
-        store.put("k", "gathers");
+        store.put("k", "batched");
         std::thread::sleep(Duration::from_millis(20));
         batched.all().is_empty()
     });
     assert!(paused);
-    store.put("k", &"many bytes end the pause ".repeat(20_000));
+    store.put("k", &"ends the batching delay. ".repeat(20_000));
     while batched.wait_next(timeout).header.unwrap().revision < store.revision() {}
 
     store.put("k", "waits for an unbatched watcher");
@@ -785,7 +785,7 @@ fn changes_are_batched_only_if_all_watchers_accept_it() {
         assert_eq!(unbatched.wait_next(timeout).header.unwrap().revision, revision);
     }
     drop(unbatched);
-    store.put("k", "then the hub pauses again, which does not delay its end");
+    store.put("k", "batching resumes, but does not delay shutdown");
     store.hub.close();
     thread.join().unwrap().unwrap();
 }
@@ -795,7 +795,7 @@ fn watchers_from_scattered_revisions_share_their_scans() {
     let mut store = Fixture::new();
     store.commit((0..6000).map(|number| put(&format!("key-{}", number % 60), "")));
     store.publish();
-    store.settle();
+    store.run_until_idle();
     let mut client = store.client();
     let starts = (0..60).rev().map(|number| (number, 2 + 100 * number));
     for (number, start) in starts.clone() {

@@ -102,8 +102,8 @@ impl History for InterruptedReader {
         self.reader.previous_key_value(previous)
     }
 
-    fn want_previous(&self, enabled: bool) {
-        self.reader.want_previous(enabled);
+    fn set_preload_prev_kv(&self, enabled: bool) {
+        self.reader.set_preload_prev_kv(enabled);
     }
 }
 
@@ -127,7 +127,7 @@ struct Watcher {
 struct SimulatedClient {
     client: Client,
     requested: VecDeque<(WatchCreateRequest, bool)>,
-    watchers: HashMap<i64, Watcher>,
+    watchers: BTreeMap<i64, Watcher>,
 }
 
 struct Simulation {
@@ -193,7 +193,7 @@ impl Simulation {
         SimulatedClient {
             client: self.store.client(),
             requested: VecDeque::new(),
-            watchers: HashMap::new(),
+            watchers: BTreeMap::new(),
         }
     }
 
@@ -312,15 +312,15 @@ impl Simulation {
                 }
                 2 => {
                     // At most once, because publishing must be ordered.
-                    if !self.store.held_back.is_empty() {
-                        let events = std::mem::take(&mut self.store.held_back);
+                    if !self.store.unpublished.is_empty() {
+                        let events = std::mem::take(&mut self.store.unpublished);
                         let revision = self.store.revision();
                         list.push(Box::new(move |hub| hub.publish(events, revision)));
                     }
                 }
                 // A snapshot in the middle of a scan; it holds what is committed so far.
                 3 if self.random.chance(20) => {
-                    self.store.held_back.clear();
+                    self.store.unpublished.clear();
                     let history = self.interrupted_reader();
                     list.push(Box::new(move |hub| hub.replace_reader(history)));
                 }
@@ -388,10 +388,10 @@ impl Simulation {
         }
     }
 
-    /// Held-back changes arrive inside a snapshot.
+    /// Unpublished changes arrive inside a snapshot.
     fn install_snapshot(&mut self) {
         self.change();
-        self.store.held_back.clear();
+        self.store.unpublished.clear();
         self.store.hub.replace_reader(self.interrupted_reader());
     }
 
@@ -417,7 +417,8 @@ impl Simulation {
         let client = &mut self.clients[client];
         assert!(revision <= self.store.revision());
         if response.created {
-            let (request, compacted) = client.requested.pop_front().expect("created was asked for");
+            let (request, compacted) =
+                client.requested.pop_front().expect("a create request is pending");
             if response.canceled {
                 let range = KeyRange::new(request.key.clone(), request.range_end.clone());
                 assert_eq!(response.watch_id, -1);
@@ -484,7 +485,7 @@ impl Simulation {
         let compact_revision = self.store.reader.compact_revision();
         let mut expected = expected_events(&self.expected, watcher, last);
         for event in &events {
-            let expected = &expected.next().expect("nothing comes twice").event;
+            let expected = &expected.next().expect("no event is duplicated").event;
             assert_eq!(event.r#type, expected.r#type);
             assert_eq!(event.kv, expected.kv, "a gap or a wrong pair");
             if !watcher.request.prev_kv {
@@ -506,7 +507,7 @@ impl Simulation {
     /// Drains all streams and checks that everything was delivered.
     fn finish(&mut self) {
         self.store.publish();
-        self.settle();
+        self.run_until_idle();
         let revision = self.store.revision();
         for client in &self.clients {
             assert!(client.requested.is_empty());
@@ -520,9 +521,9 @@ impl Simulation {
         let statistics = self.store.hub.statistics();
         assert_eq!(statistics.slow_watchers, 0, "{statistics:?}");
         for client in &mut self.clients {
-            let all_reached =
+            let all_caught_up =
                 client.watchers.values().all(|watcher| watcher.request.start_revision <= revision);
-            let expected = all_reached && !client.watchers.is_empty();
+            let expected = all_caught_up && !client.watchers.is_empty();
             let responses: Vec<String> = client.client.all();
             let progress = format!("-1 @{revision}: progress");
             assert_eq!(responses, vec![progress; usize::from(expected)]);
@@ -532,9 +533,9 @@ impl Simulation {
         assert_eq!((statistics.watchers, statistics.streams), (0, 0));
     }
 
-    fn settle(&mut self) {
+    fn run_until_idle(&mut self) {
         loop {
-            self.store.settle();
+            self.store.run_until_idle();
             let mut read = 0;
             for client in 0..CLIENTS {
                 read += self.read(client, usize::MAX);

@@ -57,7 +57,7 @@ pub async fn run(archiver: &Archiver) {
         let snapshot = async {
             let access_version = format!(
                 "{}-{}",
-                archiver.cluster.users_version().await?,
+                archiver.cluster.auth_version().await?,
                 archiver.bucket.keys_version()
             );
             let is_due = |(timeline, uploaded_bytes): &(Timeline, u64)| {
@@ -95,8 +95,8 @@ pub async fn run(archiver: &Archiver) {
         archiver.report(SNAPSHOT, error.as_ref());
         // Exponential backoff: a failed snapshot can cost the cluster as much as a successful one.
         failures = if error.is_some() { failures + 1 } else { 0 };
-        let pause = if failures > 0 { 1 << failures.min(7) } else { HEARTBEAT_INTERVALS };
-        next_check_ms = now_ms() + intervals_ms(pause);
+        let intervals = if failures > 0 { 1 << failures.min(7) } else { HEARTBEAT_INTERVALS };
+        next_check_ms = now_ms() + intervals_ms(intervals);
 
         if now_ms() >= next_cleanup_ms {
             next_cleanup_ms = now_ms() + milliseconds(archiver.merge_interval);
@@ -218,8 +218,8 @@ async fn clean_up(archiver: &Archiver, retention_ms: i64) -> anyhow::Result<()> 
     let now = now_ms().min(archiver.started_ms + milliseconds(archiver.started.elapsed()));
     let timelines = Timeline::all(&archiver.bucket).await?;
     let times = timelines.iter().flat_map(|timeline| &timeline.snapshots).map(|file| file.time_ms);
-    let pause_max_ms = milliseconds(archiver.merge_interval * (MERGES_PER_SNAPSHOT + 1));
-    let cutoff_ms = cutoff_ms(times.collect(), now, retention_ms, pause_max_ms);
+    let gap_max_ms = milliseconds(archiver.merge_interval * (MERGES_PER_SNAPSHOT + 1));
+    let cutoff_ms = cutoff_ms(times.collect(), now, retention_ms, gap_max_ms);
     // The times of snapshots are rounded up to seconds.
     for names in expired(&timelines, cutoff_ms, now + SECOND_MS) {
         delete(&archiver.bucket, names, |file| {
@@ -318,23 +318,23 @@ async fn replace(
     Ok(())
 }
 
-/// Returns the start of the retention period. A pause between two snapshots counts for at most `pause_max_ms`, because a longer
+/// Returns the start of the retention period. A gap between two snapshots counts for at most `gap_max_ms`, because a longer
 /// one can also mean that the archiver has started with its clock far ahead.
-fn cutoff_ms(mut snapshots_ms: Vec<i64>, now_ms: i64, retention_ms: i64, pause_max_ms: i64) -> i64 {
+fn cutoff_ms(mut snapshots_ms: Vec<i64>, now_ms: i64, retention_ms: i64, gap_max_ms: i64) -> i64 {
     snapshots_ms.retain(|time_ms| *time_ms <= now_ms);
     snapshots_ms.sort_unstable();
     let (mut later_ms, mut remaining_ms) = (now_ms, retention_ms);
     for time_ms in snapshots_ms.into_iter().rev() {
-        let pause_ms = (later_ms - time_ms).min(pause_max_ms);
-        if remaining_ms <= pause_ms {
+        let gap_ms = (later_ms - time_ms).min(gap_max_ms);
+        if remaining_ms <= gap_ms {
             break;
         }
-        (later_ms, remaining_ms) = (time_ms, remaining_ms - pause_ms);
+        (later_ms, remaining_ms) = (time_ms, remaining_ms - gap_ms);
     }
     later_ms.saturating_sub(remaining_ms)
 }
 
-/// Returns the files that are not needed to restore any restore point after `cutoff_ms`, in steps. Each step leaves a valid history.
+/// Returns the files that are not needed for any restore point after `cutoff_ms`, in steps. Each step leaves a valid history.
 fn expired(timelines: &[Timeline], cutoff_ms: i64, now_ms: i64) -> Vec<Vec<String>> {
     let mut steps = Vec::new();
     for (position, timeline) in timelines.iter().enumerate() {

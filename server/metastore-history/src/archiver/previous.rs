@@ -76,7 +76,7 @@ impl Cache {
     }
 
     /// Fills in the previous values of events, and applies them. Returns `None` if an event contradicts the cache.
-    fn complete(&mut self, events: &mut [Event]) -> Option<()> {
+    fn fill_previous(&mut self, events: &mut [Event]) -> Option<()> {
         // As in etcd, the previous value is that of the revision before, even if a revision changes a key twice.
         for revision in events.chunk_by_mut(|a, b| a.revision() == b.revision()) {
             let mut budget = PreviousBudget::default();
@@ -114,8 +114,8 @@ enum Step {
 async fn scan(cluster: &Cluster, cache: &Mutex<Cache>, bytes_max: usize) -> anyhow::Result<Step> {
     let page_keys = (bytes_max / CACHE_BYTES_PER_PAGE_KEY).clamp(4, 64);
     // "\0" is the smallest key, and as a range end it means no upper bound.
-    let edge = Bytes::from_static(b"\0");
-    let (mut boundaries, mut keys, mut bytes) = (vec![edge.clone()], 0, 0);
+    let nul = Bytes::from_static(b"\0");
+    let (mut boundaries, mut keys, mut bytes) = (vec![nul.clone()], 0, 0);
     let collect = |pair: KeyValue| {
         if keys > 0 && keys % page_keys == 0 {
             boundaries.push(Bytes::copy_from_slice(&pair.key));
@@ -130,10 +130,10 @@ async fn scan(cluster: &Cluster, cache: &Mutex<Cache>, bytes_max: usize) -> anyh
         ..RangeRequest::default()
     };
     cluster
-        .pages(RangeRequest { keys_only: true, ..request(&edge, &edge, KEYS_PAGE) }, collect)
+        .pages(RangeRequest { keys_only: true, ..request(&nul, &nul, KEYS_PAGE) }, collect)
         .await?;
     let mut fits = bytes <= bytes_max;
-    boundaries.push(edge);
+    boundaries.push(nul);
     for range in boundaries.windows(2) {
         if !fits {
             break;
@@ -256,7 +256,7 @@ impl<'a> Events<'a> {
         if self.watch.has_previous {
             events.iter().for_each(|event| cache.apply(event))
         } else {
-            cache.complete(events).context("an event contradicts the cached value")?
+            cache.fill_previous(events).context("an event contradicts the cached value")?
         }
         let is_too_large = cache.bytes > self.archiver.cache_bytes;
         drop(cache);
@@ -308,7 +308,7 @@ mod tests {
             cache.add_scanned(&event(key, 1, 4).pair);
         }
         let mut events = [event("changed", 3, 6), event("deleted", 1, 6)];
-        assert_eq!(cache.complete(&mut events), Some(()));
+        assert_eq!(cache.fill_previous(&mut events), Some(()));
         assert_eq!(events.map(|event| event.previous), [Some(event("changed", 2, 5).pair), None]);
     }
 
@@ -317,7 +317,7 @@ mod tests {
         for wrong in [event("a", 3, 5), event("a", 1, 5), event("b", 2, 5), event("b", 0, 5)] {
             let mut cache = Cache::new();
             cache.add_scanned(&event("a", 1, 4).pair);
-            assert_eq!(cache.complete(&mut [wrong]), None);
+            assert_eq!(cache.fill_previous(&mut [wrong]), None);
         }
     }
 }

@@ -165,7 +165,7 @@ impl<'a> Uploader<'a> {
                 .await?;
             }
             let end = match end {
-                Ok(end) if self.hides_restore(number, end, &file).await? => Err(format!(
+                Ok(end) if self.was_restored(number, end, &file).await? => Err(format!(
                     "the cluster was restored: its revisions before {} differ from the archived ones",
                     end.position.revision
                 )),
@@ -229,15 +229,15 @@ impl<'a> Uploader<'a> {
         }
     }
 
-    /// Whether the first file of a watch fits the end of a timeline only by chance, because the cluster was restored meanwhile.
-    async fn hides_restore(&self, number: u32, end: End, file: &History) -> anyhow::Result<bool> {
+    /// Whether the first file of a watch matches the end of a timeline only by coincidence, because the cluster was restored meanwhile.
+    async fn was_restored(&self, number: u32, end: End, file: &History) -> anyhow::Result<bool> {
         let Archiver { bucket, cluster, progress, .. } = self.archiver;
         let start = file.base;
         if start != end.position || progress.lock().unchecked_start != Some(start) {
             return Ok(false);
         }
         if let Some(timeline) = Timeline::open(bucket, number).await?
-            && timeline.is_contradicted(cluster, start.revision).await
+            && timeline.has_diverged(cluster, start.revision).await
         {
             return Ok(true);
         }
@@ -361,7 +361,7 @@ impl<'a> Uploader<'a> {
         let is_compacted = self
             .archiver
             .cluster
-            .has_revision(&KeyRange::all(), archived.revision)
+            .try_header_at(&KeyRange::all(), archived.revision)
             .await?
             .is_none();
         Ok(if archived.cluster_id != next.cluster_id {

@@ -15,7 +15,7 @@ const DEPTH_MAX: usize = 64;
 
 struct Field {
     name: &'static str,
-    /// Empty for a text, `#`, `?`, `!` or `~` for other scalars, or the full name of a message.
+    /// Empty for a string, `#`, `?`, `!` or `~` for other scalars, or the full name of a message.
     kind: String,
     keeps_zero: bool,
     /// `*` for a list, `%` for a map.
@@ -28,8 +28,8 @@ static MESSAGES: LazyLock<HashMap<&str, HashMap<u32, Field>>> = LazyLock::new(||
         let package = message.rsplit_once('.').map_or("", |(package, _)| package);
         let mut number = 0;
         let field = |word: &'static str| {
-            let (jump, word) = word.split_once(';').unwrap_or(("", word));
-            number = jump.parse().unwrap_or(number + 1);
+            let (explicit, word) = word.split_once(';').unwrap_or(("", word));
+            number = explicit.parse().unwrap_or(number + 1);
             let collection = word.chars().next_back().filter(|last| "*%".contains(*last));
             let word = word.trim_end_matches(['*', '%']);
             let (name, kind) =

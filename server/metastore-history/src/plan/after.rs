@@ -17,12 +17,12 @@ pub struct Inventory {
     /// The keys and the UIDs of dependents, by the UID of their owner.
     dependents: HashMap<String, Vec<(Bytes, String)>>,
     /// The objects of each Namespace or CRD, each with whether controllers regenerate it.
-    members: HashMap<Bytes, Vec<(Bytes, bool)>>,
+    contents: HashMap<Bytes, Vec<(Bytes, bool)>>,
     /// The keys and the mod revisions of the objects whose owners are unknown.
     unreadable: Vec<(Bytes, i64)>,
 }
 
-/// The holders of things that must be unique after the plan: cluster IPs, node ports and disks.
+/// The holders of values that must be unique after the plan: cluster IPs, node ports and disks.
 #[derive(Default)]
 struct Holders {
     by_name: HashMap<String, Vec<Bytes>>,
@@ -397,7 +397,7 @@ impl Planner<'_> {
             !is_regenerated && writes.get(key).is_none_or(|write| write.pair.is_some())
         };
         let is_orphaning = write.action == Action::Delete
-            && inventory.members.get(&write.key).is_some_and(|all| all.iter().any(survives));
+            && inventory.contents.get(&write.key).is_some_and(|all| all.iter().any(survives));
         Ok(is_orphaning.then_some(NOT_EMPTY))
     }
 
@@ -420,7 +420,7 @@ impl Planner<'_> {
                     || name.is_generated() && !object.owners().is_empty();
                 for container in registry.containers(&key) {
                     inventory
-                        .members
+                        .contents
                         .entry(container)
                         .or_default()
                         .push((key.clone(), is_regenerated));
@@ -440,11 +440,11 @@ impl Planner<'_> {
     ) -> anyhow::Result<()> {
         let Some(inventory) = &self.inventory else { return Ok(()) };
         let deleted = writes.values().filter(|write| write.action == Action::Delete);
-        let members = deleted.filter_map(|write| inventory.members.get(&write.key)).flatten();
+        let contents = deleted.filter_map(|write| inventory.contents.get(&write.key)).flatten();
         let keys: Vec<_> =
-            members.map(|(key, _)| key.clone()).filter(|key| !writes.contains_key(key)).collect();
+            contents.map(|(key, _)| key.clone()).filter(|key| !writes.contains_key(key)).collect();
         for key in keys {
-            if let Some(pair) = self.now(&key).await? {
+            if let Some(pair) = self.current(&key).await? {
                 writes.insert(
                     key,
                     Write::new(self.past, Action::Delete, Some(&detached(&pair)), None),

@@ -99,15 +99,15 @@ impl Planner<'_> {
                 .then_some(UNKNOWN_FORMAT)))
     }
 
-    /// Reads the values of a resource until `is_enough`.
+    /// Reads the values of a resource until `is_done`.
     async fn usage(
         &mut self,
         resource: &str,
-        is_enough: impl Fn(&Usage) -> bool,
+        is_done: impl Fn(&Usage) -> bool,
     ) -> anyhow::Result<Usage> {
         let Self { registry, past, .. } = *self;
         let usage = self.evidence.resources.entry(resource.to_owned()).or_default();
-        if !usage.is_complete && !is_enough(usage) {
+        if !usage.is_complete && !is_done(usage) {
             let collect = |pair: KeyValue| {
                 if let Some(object) = registry.object(&pair) {
                     let encoding = Encoding::of(&pair.value);
@@ -119,10 +119,10 @@ impl Planner<'_> {
                     usage.encodings.insert(encoding);
                     usage.api_versions.insert(object.api_version);
                 }
-                !is_enough(usage)
+                !is_done(usage)
             };
             self.cluster.scan(&prefixed(&registry.key(resource, "")), 0, false, collect).await?;
-            usage.is_complete = !is_enough(usage);
+            usage.is_complete = !is_done(usage);
         }
         Ok(usage.clone())
     }

@@ -200,7 +200,7 @@ impl Planner<'_> {
                 moved.insert(write.key.clone());
                 volumes.entry(claim).or_default().push(write.clone());
             } else {
-                let revision = self.now(&claim).await?.map_or(0, |pair| pair.mod_revision);
+                let revision = self.current(&claim).await?.map_or(0, |pair| pair.mod_revision);
                 write.guards.push((claim, revision));
             }
         }

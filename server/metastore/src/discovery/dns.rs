@@ -13,7 +13,7 @@ use super::DiscoveryError;
 /// `http`. `--discovery-srv-name` appends `-<name>` to the service.
 ///
 /// # Errors
-/// [`DiscoveryError::Dns`] if there are no records or none of them is this member.
+/// [`DiscoveryError::Dns`] if there are no records or none of them is this member. Fix the SRV records, and start again.
 pub async fn find(config: &Config, domain: &str) -> Result<String, DiscoveryError> {
     let local_urls = advertised_addresses(&config.initial_advertise_peer_urls)
         .await

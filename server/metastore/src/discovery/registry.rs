@@ -14,6 +14,7 @@ use metastore_client::{Cluster, Credentials, DialOptions};
 use metastore_grpc::{Rpc, rpc};
 use metastore_network::tls::ClientTls;
 use metastore_options::{DiscoverySettings, InitialCluster};
+use metastore_proto::MemberId;
 use metastore_proto::etcdserverpb::{PutRequest, PutResponse, RangeRequest, RangeResponse};
 use metastore_revision_model::prefix_end;
 use prost::Message;
@@ -34,10 +35,10 @@ const INVALID_URL: &str = "discovery: invalid peer URL";
 /// As in etcd, an unresponsive registry is retried forever.
 ///
 /// # Errors
-/// [`DiscoveryError::Join`] if the token is unknown or the cluster is already full.
+/// [`DiscoveryError::Join`] if the token is unknown or the cluster is already full. Treat it as fatal.
 pub async fn join(
     settings: &DiscoverySettings,
-    member_id: u64,
+    member_id: MemberId,
     member_info: &str,
 ) -> Result<String, DiscoveryError> {
     let registry = Registry::new(settings, member_id).map_err(DiscoveryError::Join)?;
@@ -52,10 +53,10 @@ pub async fn join(
 struct Registry<'a> {
     settings: &'a DiscoverySettings,
     etcd: Cluster,
-    member_id: u64,
+    member_id: MemberId,
 }
 
-/// A member's entry.
+/// A member's registration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Entry {
     key: String,
@@ -71,7 +72,7 @@ enum Failure {
 }
 
 impl<'a> Registry<'a> {
-    fn new(settings: &'a DiscoverySettings, member_id: u64) -> Result<Self, String> {
+    fn new(settings: &'a DiscoverySettings, member_id: MemberId) -> Result<Self, String> {
         let tls = settings.tls.as_ref().map(ClientTls::open).transpose();
         let credentials = settings.user.clone();
         let options = DialOptions {

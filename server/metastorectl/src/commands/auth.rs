@@ -201,7 +201,7 @@ async fn user_add(context: Context) -> Result<(), Failure> {
         ..Default::default()
     };
     let response = client.auth().user_add(request).await?.into_inner();
-    context.printer.sentence(format!("User {name} created"), &response)
+    context.printer.summary(format!("User {name} created"), &response)
 }
 
 async fn user_delete(context: Context) -> Result<(), Failure> {
@@ -209,7 +209,7 @@ async fn user_delete(context: Context) -> Result<(), Failure> {
     let client = context.client().await?;
     let request = pb::AuthUserDeleteRequest { name: name.into() };
     let response = client.auth().user_delete(request).await?.into_inner();
-    context.printer.sentence(format!("User {name} deleted"), &response)
+    context.printer.summary(format!("User {name} deleted"), &response)
 }
 
 async fn user_get(context: Context) -> Result<(), Failure> {
@@ -244,7 +244,7 @@ async fn user_password(context: Context) -> Result<(), Failure> {
     let request =
         pb::AuthUserChangePasswordRequest { name: name.into(), password, ..Default::default() };
     let response = client.auth().user_change_password(request).await?.into_inner();
-    context.printer.sentence("Password updated", &response)
+    context.printer.summary("Password updated", &response)
 }
 
 async fn user_grant_role(context: Context) -> Result<(), Failure> {
@@ -252,7 +252,7 @@ async fn user_grant_role(context: Context) -> Result<(), Failure> {
     let client = context.client().await?;
     let request = pb::AuthUserGrantRoleRequest { user: user.into(), role: role.into() };
     let response = client.auth().user_grant_role(request).await?.into_inner();
-    context.printer.sentence(format!("Role {role} is granted to user {user}"), &response)
+    context.printer.summary(format!("Role {role} is granted to user {user}"), &response)
 }
 
 async fn user_revoke_role(context: Context) -> Result<(), Failure> {
@@ -260,7 +260,7 @@ async fn user_revoke_role(context: Context) -> Result<(), Failure> {
     let client = context.client().await?;
     let request = pb::AuthUserRevokeRoleRequest { name: user.into(), role: role.into() };
     let response = client.auth().user_revoke_role(request).await?.into_inner();
-    context.printer.sentence(format!("Role {role} is revoked from user {user}"), &response)
+    context.printer.summary(format!("Role {role} is revoked from user {user}"), &response)
 }
 
 async fn role_add(context: Context) -> Result<(), Failure> {
@@ -268,7 +268,7 @@ async fn role_add(context: Context) -> Result<(), Failure> {
     let client = context.client().await?;
     let request = pb::AuthRoleAddRequest { name: name.into() };
     let response = client.auth().role_add(request).await?.into_inner();
-    context.printer.sentence(format!("Role {name} created"), &response)
+    context.printer.summary(format!("Role {name} created"), &response)
 }
 
 async fn role_delete(context: Context) -> Result<(), Failure> {
@@ -276,7 +276,7 @@ async fn role_delete(context: Context) -> Result<(), Failure> {
     let client = context.client().await?;
     let request = pb::AuthRoleDeleteRequest { role: name.into() };
     let response = client.auth().role_delete(request).await?.into_inner();
-    context.printer.sentence(format!("Role {name} deleted"), &response)
+    context.printer.summary(format!("Role {name} deleted"), &response)
 }
 
 async fn role_get(context: Context) -> Result<(), Failure> {
@@ -318,7 +318,7 @@ async fn role_grant_permission(context: Context) -> Result<(), Failure> {
         perm: Some(Permission { perm_type, key, range_end }),
     };
     let response = client.auth().role_grant_permission(request).await?.into_inner();
-    context.printer.sentence(format!("Role {name} updated"), &response)
+    context.printer.summary(format!("Role {name} updated"), &response)
 }
 
 fn role_grant_usage() -> Failure {
@@ -350,8 +350,8 @@ async fn role_revoke_permission(context: Context) -> Result<(), Failure> {
         end => [b"range [", shown, b", ", end, b")"].concat(),
     };
     let role = format!(" is revoked from role {name}");
-    let sentence = [b"Permission of ", &*what, role.as_bytes()].concat();
-    context.printer.sentence(sentence, &response)
+    let summary = [b"Permission of ", &*what, role.as_bytes()].concat();
+    context.printer.summary(summary, &response)
 }
 
 fn role_revoke_usage() -> Failure {

@@ -21,11 +21,11 @@ use crate::terminal::print_line;
 /// The duration of `check perf`.
 const PERF_TIME: Duration = Duration::from_secs(60);
 /// The fraction of the target throughput that passes.
-const THROUGHPUT_SHARE: f64 = 0.9;
+const THROUGHPUT_RATIO_MIN: f64 = 0.9;
 /// The highest latency that passes.
-const SLOWEST_SECONDS: f64 = 0.5;
+const LATENCY_SECONDS_MAX: f64 = 0.5;
 /// The highest standard deviation that passes.
-const DEVIATION_SECONDS: f64 = 0.1;
+const STDDEV_SECONDS_MAX: f64 = 0.1;
 /// The timeout for deleting, compacting and defragmenting after a check.
 const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -72,7 +72,7 @@ pub(super) const COMMANDS: &[Command] = &[
 ];
 
 /// Returns the index of a workload among s, m, l and xl.
-fn load_position(load: &str) -> Result<usize, Failure> {
+fn load_index(load: &str) -> Result<usize, Failure> {
     match load {
         "s" | "small" => Ok(0),
         "m" | "medium" => Ok(1),
@@ -82,7 +82,6 @@ fn load_position(load: &str) -> Result<usize, Failure> {
     }
 }
 
-/// Results of the writers.
 #[derive(Default)]
 struct Report {
     seconds: Vec<f64>,
@@ -94,7 +93,7 @@ impl Report {
         self.seconds.iter().copied().fold(0.0, f64::max)
     }
 
-    fn deviation(&self) -> f64 {
+    fn stddev(&self) -> f64 {
         let count = self.seconds.len().max(1) as f64;
         let mean = self.seconds.iter().sum::<f64>() / count;
         let squares: f64 = self.seconds.iter().map(|seconds| (seconds - mean).powi(2)).sum();
@@ -220,7 +219,7 @@ mod async_channel {
 
 async fn perf(context: Context) -> Result<(), Failure> {
     const LOADS: [(u32, usize); 4] = [(150, 50), (1000, 200), (8000, 500), (15_000, 1000)];
-    let (limit, client_count) = LOADS[load_position(context.arguments.text("load"))?];
+    let (limit, client_count) = LOADS[load_index(context.arguments.text("load"))?];
     let prefix = context.arguments.key("prefix");
     let clients = connect_all(&context.options, client_count).await?;
     check_prefix_is_empty(&clients[0], &prefix).await?;
@@ -254,27 +253,27 @@ async fn perf(context: Context) -> Result<(), Failure> {
 
 fn evaluate(report: &Report, rate: f64, limit: f64) -> Result<(), Failure> {
     let mut passed = !report.show_errors();
-    let mut check = |good: bool, pass: String, fail: String| {
-        print_line(if good { pass } else { fail });
-        passed &= good;
+    let mut check = |is_ok: bool, pass: String, fail: String| {
+        print_line(if is_ok { pass } else { fail });
+        passed &= is_ok;
     };
     let shown = rate as u64 + 1;
     check(
-        rate / limit > THROUGHPUT_SHARE,
+        rate / limit > THROUGHPUT_RATIO_MIN,
         format!("PASS: Throughput is {shown} writes/s"),
         format!("FAIL: Throughput too low: {shown} writes/s"),
     );
     let slowest = report.slowest();
     check(
-        slowest <= SLOWEST_SECONDS,
+        slowest <= LATENCY_SECONDS_MAX,
         format!("PASS: Slowest request took {slowest:.6}s"),
         format!("Slowest request took too long: {slowest:.6}s"),
     );
-    let deviation = report.deviation();
+    let stddev = report.stddev();
     check(
-        deviation <= DEVIATION_SECONDS,
-        format!("PASS: Stddev is {deviation:.6}s"),
-        format!("Stddev too high: {deviation:.6}s"),
+        stddev <= STDDEV_SECONDS_MAX,
+        format!("PASS: Stddev is {stddev:.6}s"),
+        format!("Stddev too high: {stddev:.6}s"),
     );
     print_line(if passed { "PASS" } else { "FAIL" });
     if passed { Ok(()) } else { Err(Failure::silent(1)) }
@@ -308,10 +307,11 @@ async fn clean_up(context: &Context, client: &Client, prefix: &Bytes) -> Result<
     if context.arguments.boolean("auto-defrag") {
         for endpoint in &context.options.endpoints {
             print_line(format!("Defragmenting {}", quote(endpoint.as_bytes())));
-            let each = Client::connect(&context.options.at(endpoint))
+            let member = Client::connect(&context.options.at(endpoint))
                 .await?
                 .with_command_timeout(CLEAN_UP_TIMEOUT);
-            each.with_timeout(each.maintenance().defragment(pb::DefragmentRequest::default()))
+            member
+                .with_timeout(member.maintenance().defragment(pb::DefragmentRequest::default()))
                 .await?;
             print_line(format!("Defragmented {}", quote(endpoint.as_bytes())));
         }
@@ -324,7 +324,7 @@ async fn datascale(context: Context) -> Result<(), Failure> {
         [(10_000, 50), (100_000, 200), (1_000_000, 500), (3_000_000, 1000)];
     const PAIR_BYTES: usize = 1024;
     const HALF_BYTES: usize = 512;
-    let (limit, client_count) = LOADS[load_position(context.arguments.text("load"))?];
+    let (limit, client_count) = LOADS[load_index(context.arguments.text("load"))?];
     let prefix = context.arguments.key("prefix");
     let clients = connect_all(&context.options, client_count).await?;
     check_prefix_is_empty(&clients[0], &prefix).await?;

@@ -15,7 +15,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::lease::renew_until_gone;
+use super::lease::renew_until_expired;
 use super::{Command, Context, command};
 use crate::client::Client;
 use crate::failure::Failure;
@@ -70,13 +70,13 @@ impl Session {
         let client = client.clone();
         let keep_alive_task = tokio::spawn(async move {
             // The callback cannot fail.
-            let _ = renew_until_gone(&client, lease.id, since, granted_ttl, |_| Ok(())).await;
+            let _ = renew_until_expired(&client, lease.id, since, granted_ttl, |_| Ok(())).await;
         });
         Ok(Self { lease: lease.id, keep_alive_task, lost })
     }
 
     /// Runs `work`, and fails if the lease is lost first.
-    async fn during<T>(
+    async fn guard<T>(
         &mut self,
         work: impl Future<Output = Result<T, Failure>>,
     ) -> Result<T, Failure> {
@@ -268,10 +268,10 @@ async fn hold(
     name: &OsStr,
     value: &OsStr,
 ) -> Result<(), Failure> {
-    let held = session.during(acquire(client, name, value, session.lease)).await?;
+    let held = session.guard(acquire(client, name, value, session.lease)).await?;
     context.printer.range(&held)?;
-    session.during(interrupted()).await?;
-    session.during(delete(client, &own_key(&held))).await
+    session.guard(interrupted()).await?;
+    session.guard(delete(client, &own_key(&held))).await
 }
 
 /// The key that [`acquire`] returned.
@@ -291,9 +291,9 @@ async fn lock(context: Context) -> Result<(), Failure> {
         return hold(&context, &client, session, name, OsStr::new("")).await;
     };
     let acquisition = acquire(&client, name, OsStr::new(""), session.lease);
-    let held = session.during(acquisition).await?;
+    let held = session.guard(acquisition).await?;
     let outcome = run_locked(program, arguments, &held, &mut session).await;
-    let unlocked = session.during(delete(&client, &own_key(&held))).await;
+    let unlocked = session.guard(delete(&client, &own_key(&held))).await;
     outcome.and(unlocked)
 }
 
@@ -313,7 +313,7 @@ async fn run_locked(
         .stdin(Stdio::null())
         .spawn()
         .map_err(|error| Failure::error(format!("exec: {program:?}: {error}")))?;
-    let outcome = session.during(async { Ok(child.wait().await?) }).await;
+    let outcome = session.guard(async { Ok(child.wait().await?) }).await;
     let status = match outcome {
         Ok(status) => status,
         Err(lost) => {

@@ -53,7 +53,7 @@ pub(super) const COMMANDS: &[Command] = &[
 /// Returns `--endpoints`, or with `--cluster` the client URLs of all members.
 ///
 /// # Errors
-/// The members cannot be listed.
+/// A [`Failure`] if the members cannot be listed.
 pub(super) async fn endpoints(context: &Context) -> Result<Vec<String>, Failure> {
     if !context.arguments.boolean("cluster") {
         return Ok(context.options.endpoints.clone());

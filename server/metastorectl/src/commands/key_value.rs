@@ -15,7 +15,7 @@ use crate::keys;
 use crate::output::Format;
 use crate::progress;
 use crate::quote::quote;
-use crate::terminal::{argument_or_input, print_line};
+use crate::terminal::{argument_or_stdin, print_line};
 
 /// The time in which the user can interrupt an accidental range deletion.
 const RANGE_DELETION_DELAY: Duration = Duration::from_secs(2);
@@ -106,7 +106,7 @@ pub(super) const COMMANDS: &[Command] = &[
 /// Parses `--consistency`.
 ///
 /// # Errors
-/// If the value is neither `l` nor `s`.
+/// A [`Failure`] if the value is neither `l` nor `s`.
 pub(super) fn is_serializable(consistency: &str) -> Result<bool, Failure> {
     match consistency {
         "s" => Ok(true),
@@ -250,7 +250,7 @@ pub(super) fn put_request(arguments: &Arguments) -> Result<pb::PutRequest, Failu
     let value = if ignore_value {
         Vec::new()
     } else {
-        argument_or_input(&arguments.positional, 1).map_err(|_| Failure::arguments(USAGE_ERROR))?
+        argument_or_stdin(&arguments.positional, 1).map_err(|_| Failure::arguments(USAGE_ERROR))?
     };
     let lease = i64::from_str_radix(arguments.text("lease"), 16).map_err(|error| {
         Failure::arguments(format!("bad lease ID ({error}), expecting ID in Hex"))

@@ -1,4 +1,4 @@
-//! The commands `lease …`.
+//! The `lease` commands.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -130,19 +130,19 @@ async fn keep_alive(context: Context) -> Result<(), Failure> {
     // The TTL is not known yet. clientv3 uses the same timeout for the first renewal.
     let ttl = context.options.dial.dial_timeout + Duration::from_secs(1);
     let show = |response: &_| context.printer.lease_keep_alive(response);
-    renew_until_gone(&client, id, Instant::now(), ttl, show).await?;
+    renew_until_expired(&client, id, Instant::now(), ttl, show).await?;
     if context.printer.format == Format::Simple {
         print_line(format!("lease {id:016x} expired or revoked."));
     }
     Ok(())
 }
 
-/// Renews a lease, which was alive at `since`, until it is gone. It also counts as gone when no renewal has succeeded for a whole
+/// Renews a lease, which was alive at `since`, until it expires or is revoked. Also returns when no renewal has succeeded for a whole
 /// TTL, because it may have expired.
 ///
 /// # Errors
 /// The first error of `on_renewal`, which is called with each response.
-pub(super) async fn renew_until_gone(
+pub(super) async fn renew_until_expired(
     client: &Client,
     id: i64,
     since: Instant,

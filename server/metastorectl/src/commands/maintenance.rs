@@ -182,8 +182,8 @@ async fn move_leader(context: Context) -> Result<(), Failure> {
         let request = pb::MoveLeaderRequest { target_id, ..Default::default() };
         let response = client.with_timeout(client.maintenance().move_leader(request)).await?;
         let json = json::response(response.header.as_ref()).end();
-        let sentence = format!("Leadership transferred from {member:x} to {target_id:x}");
-        return context.printer.plain(&sentence, &response, json);
+        let summary = format!("Leadership transferred from {member:x} to {target_id:x}");
+        return context.printer.plain(&summary, &response, json);
     }
     Err(Failure::arguments(format!(
         "no leader endpoint given at [{}]",
@@ -299,6 +299,6 @@ async fn downgrade(
         DowngradeAction::Cancel => "cancel",
     };
     let json = json::response(response.header.as_ref()).text("version", &response.version).end();
-    let sentence = format!("Downgrade {name} success, cluster version {}", response.version);
-    context.printer.plain(&sentence, &response, json)
+    let summary = format!("Downgrade {name} success, cluster version {}", response.version);
+    context.printer.plain(&summary, &response, json)
 }

@@ -20,7 +20,7 @@ use crate::terminal::print_line;
 use crate::watch::Watch;
 
 /// The page size, as in clientv3's mirror.
-const BATCH_KEYS: i64 = 1000;
+const PAGE_KEYS: i64 = 1000;
 /// How often the number of copied keys is shown.
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -134,7 +134,6 @@ async fn make_mirror(context: Context) -> Result<(), Failure> {
 }
 
 impl Mirror {
-    /// Returns the mirrored range.
     fn range(&self) -> (Bytes, Bytes) {
         keys::range(&self.prefix, None, true, false)
     }
@@ -154,7 +153,7 @@ impl Mirror {
             let request = pb::RangeRequest {
                 key: key.clone(),
                 range_end: range_end.clone(),
-                limit: BATCH_KEYS,
+                limit: PAGE_KEYS,
                 revision,
                 ..Default::default()
             };
@@ -199,8 +198,8 @@ impl Mirror {
             let mut last_revision = 0;
             for event in &response.events {
                 let pair = event.kv.as_ref().map(decode_pair).unwrap_or_default();
-                let next = last_revision != 0 && pair.mod_revision > last_revision;
-                if next || operations.len() == self.operations_max {
+                let is_new_revision = last_revision != 0 && pair.mod_revision > last_revision;
+                if is_new_revision || operations.len() == self.operations_max {
                     self.commit(&mut operations).await?;
                 }
                 last_revision = pair.mod_revision;

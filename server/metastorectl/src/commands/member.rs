@@ -1,4 +1,4 @@
-//! The commands `member …`.
+//! The `member` commands.
 
 use metastore_proto::etcdserverpb as pb;
 
@@ -98,13 +98,13 @@ async fn add(context: Context) -> Result<(), Failure> {
     let response = client.with_timeout(client.cluster().member_add(request)).await?;
     let added = response.member.clone().unwrap_or_default();
     let role = if added.is_learner { " as learner " } else { " " };
-    let sentence = format!(
+    let summary = format!(
         "Member {:16x} added{role}to cluster {:16x}",
         added.id,
         cluster_id(response.header.as_ref())
     );
     context.printer.members(
-        sentence,
+        summary,
         response.header.as_ref(),
         response.member.as_ref(),
         &response.members,

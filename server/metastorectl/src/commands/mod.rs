@@ -32,7 +32,6 @@ const ETCDCTL_VERSION: &str = "3.7.5";
 /// The version of the API, as etcdctl prints it.
 const API_VERSION: &str = "3.7";
 
-/// Runs a command.
 type Run = fn(Context) -> BoxFuture<'static, Result<(), Failure>>;
 
 /// One command.
@@ -56,7 +55,6 @@ impl Command {
     }
 }
 
-/// Defines a command.
 const fn command(
     path: &'static [&'static str],
     usage: &'static str,
@@ -205,7 +203,7 @@ impl Context {
     /// Connects to the first endpoint that responds.
     ///
     /// # Errors
-    /// If no endpoint responds within the command timeout, or authentication fails.
+    /// A [`Failure`] if no endpoint responds within the command timeout, or authentication fails.
     pub async fn client(&self) -> Result<Client, Failure> {
         Client::connect(&self.options).await
     }
@@ -223,7 +221,7 @@ fn commands() -> impl Iterator<Item = &'static Command> {
 /// Runs the command that the arguments name.
 ///
 /// # Errors
-/// If the command line is invalid or the command fails. The caller prints the message and exits with the code.
+/// A [`Failure`] if the command line is invalid or the command fails. The caller prints the message and exits with the code.
 pub fn run(arguments: &[OsString]) -> Result<(), Failure> {
     let (command, rest) = match find(arguments)? {
         ParsedCommand::Command(command, rest) => (command, rest),

@@ -79,9 +79,9 @@ fn parse_operation(line: &[u8]) -> Result<pb::RequestOp, Failure> {
     if arguments.len() < 2 {
         return Err(invalid(format!("invalid txn compare request: {line}")));
     }
-    let wrong = |_| invalid(format!("invalid txn request: {line}"));
+    let bad_request = |_| invalid(format!("invalid txn request: {line}"));
     let parse = |flags: &'static [FlagSpec]| {
-        Arguments::parse(&arguments[1..], &flags.iter().collect::<Vec<_>>()).map_err(wrong)
+        Arguments::parse(&arguments[1..], &flags.iter().collect::<Vec<_>>()).map_err(bad_request)
     };
     let request = match arguments[0].as_bytes() {
         b"put" => Request::RequestPut(put_request(&parse(PUT_FLAGS)?)?),

@@ -1,4 +1,4 @@
-//! The command `watch`.
+//! The `watch` command.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
@@ -55,7 +55,7 @@ struct WatchArguments {
     exec: Vec<OsString>,
 }
 
-/// Returns the key and the range end from the environment, as far as they are set.
+/// Returns the key and the range end from the environment, if they are set.
 fn from_environment() -> Result<Vec<OsString>, Failure> {
     let read = |name| std::env::var_os(name).filter(|value| !value.is_empty());
     match (read("ETCDCTL_WATCH_KEY"), read("ETCDCTL_WATCH_RANGE_END")) {
@@ -114,9 +114,8 @@ struct Watches {
     responses: mpsc::Receiver<Result<pb::WatchResponse, tonic::Status>>,
 }
 
-/// Capacity of the response queue.
 const RESPONSE_QUEUE_CAPACITY: usize = 16;
-/// Capacity of the request queue. While it is full, no more lines are read.
+/// Backpressure: while this queue is full, no more lines are read.
 const REQUEST_QUEUE_CAPACITY: usize = 16;
 
 impl Watches {
@@ -217,7 +216,7 @@ async fn interact(
                 let progress = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
                 unsent = Some(request(progress));
             }
-            WatchInput::Nothing(error) => eprintln!("{error}"),
+            WatchInput::Invalid(error) => eprintln!("{error}"),
         }
     }
 }
@@ -225,7 +224,7 @@ async fn interact(
 enum WatchInput {
     Watch(WatchArguments),
     Progress,
-    Nothing(String),
+    Invalid(String),
 }
 
 fn parse_input(line: &[u8], environment: &[OsString]) -> Result<WatchInput, Failure> {
@@ -234,7 +233,7 @@ fn parse_input(line: &[u8], environment: &[OsString]) -> Result<WatchInput, Fail
     match words.first().map(|word| word.as_bytes()) {
         Some(b"progress") => Ok(WatchInput::Progress),
         Some(b"watch") if words.len() < 2 && environment.is_empty() => {
-            Ok(WatchInput::Nothing(format!("{shown} names no key to watch")))
+            Ok(WatchInput::Invalid(format!("{shown} names no key to watch")))
         }
         Some(b"watch") => {
             let flags: Vec<_> = FLAGS.iter().collect();
@@ -242,7 +241,7 @@ fn parse_input(line: &[u8], environment: &[OsString]) -> Result<WatchInput, Fail
                 .map_err(|failure| Failure::arguments(failure.message))?;
             Ok(WatchInput::Watch(parse(&arguments, environment)?))
         }
-        _ => Ok(WatchInput::Nothing(format!("{shown} is neither watch nor progress"))),
+        _ => Ok(WatchInput::Invalid(format!("{shown} is neither watch nor progress"))),
     }
 }
 

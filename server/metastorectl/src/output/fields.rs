@@ -9,7 +9,6 @@ use super::simple::{alarm_name, event_type};
 use super::{EndpointHealth, Printer, decode_pair, hex_id};
 use crate::quote::quote;
 
-/// Lines of fields.
 #[derive(Default)]
 struct Lines(String);
 
@@ -68,7 +67,7 @@ pub fn header(printer: &Printer, header: Option<&pb::ResponseHeader>) -> String 
     lines.0
 }
 
-/// Get.
+/// Formats the result of `get`.
 pub fn range(printer: &Printer, response: &pb::RangeResponse) -> String {
     let mut lines = Lines::default();
     lines.header(printer, response.header.as_ref());
@@ -80,7 +79,7 @@ pub fn range(printer: &Printer, response: &pb::RangeResponse) -> String {
     lines.0
 }
 
-/// Put.
+/// Formats the result of `put`.
 pub fn put(printer: &Printer, response: &pb::PutResponse) -> String {
     let mut lines = Lines::default();
     lines.header(printer, response.header.as_ref());
@@ -90,7 +89,7 @@ pub fn put(printer: &Printer, response: &pb::PutResponse) -> String {
     lines.0
 }
 
-/// Del.
+/// Formats the result of `del`.
 pub fn delete_range(printer: &Printer, response: &pb::DeleteRangeResponse) -> String {
     let mut lines = Lines::default();
     lines.header(printer, response.header.as_ref());
@@ -101,7 +100,7 @@ pub fn delete_range(printer: &Printer, response: &pb::DeleteRangeResponse) -> St
     lines.0
 }
 
-/// Txn.
+/// Formats the result of `txn`.
 pub fn txn(printer: &Printer, response: &pb::TxnResponse) -> String {
     use pb::response_op::Response;
     let mut lines = Lines::default();
@@ -144,7 +143,7 @@ pub fn lease(printer: &Printer, header: Option<&pb::ResponseHeader>, id: i64, tt
     lines.0
 }
 
-/// Lease timetolive.
+/// Formats the result of `lease timetolive`.
 pub fn lease_time_to_live(printer: &Printer, response: &pb::LeaseTimeToLiveResponse) -> String {
     let mut lines = Lines(lease(printer, response.header.as_ref(), response.id, response.ttl));
     lines.field("GrantedTTL", response.granted_ttl);
@@ -154,7 +153,7 @@ pub fn lease_time_to_live(printer: &Printer, response: &pb::LeaseTimeToLiveRespo
     lines.0
 }
 
-/// Lease list.
+/// Formats the result of `lease list`.
 pub fn leases(printer: &Printer, response: &pb::LeaseLeasesResponse) -> String {
     let mut lines = Lines::default();
     lines.header(printer, response.header.as_ref());
@@ -164,7 +163,7 @@ pub fn leases(printer: &Printer, response: &pb::LeaseLeasesResponse) -> String {
     lines.0
 }
 
-/// Member list.
+/// Formats the result of `member list`.
 pub fn member_list(printer: &Printer, response: &pb::MemberListResponse) -> String {
     let mut lines = Lines::default();
     lines.header(printer, response.header.as_ref());
@@ -183,7 +182,7 @@ pub fn member_list(printer: &Printer, response: &pb::MemberListResponse) -> Stri
     lines.0
 }
 
-/// Endpoint health.
+/// Formats the result of `endpoint health`.
 pub fn endpoint_health(endpoints: &[EndpointHealth]) -> String {
     let mut lines = Lines::default();
     for health in endpoints {
@@ -196,7 +195,7 @@ pub fn endpoint_health(endpoints: &[EndpointHealth]) -> String {
     lines.0
 }
 
-/// Endpoint status.
+/// Formats the result of `endpoint status`.
 pub fn endpoint_status(printer: &Printer, endpoints: &[(String, pb::StatusResponse)]) -> String {
     let mut lines = Lines::default();
     for (endpoint, status) in endpoints {
@@ -220,7 +219,7 @@ pub fn endpoint_status(printer: &Printer, endpoints: &[(String, pb::StatusRespon
     lines.0
 }
 
-/// Endpoint hashkv.
+/// Formats the result of `endpoint hashkv`.
 pub fn endpoint_hash_kv(printer: &Printer, endpoints: &[(String, pb::HashKvResponse)]) -> String {
     let mut lines = Lines::default();
     for (endpoint, response) in endpoints {
@@ -245,7 +244,7 @@ pub fn alarms(printer: &Printer, response: &pb::AlarmResponse) -> String {
     lines.0
 }
 
-/// Role get.
+/// Formats the result of `role get`.
 pub fn role(printer: &Printer, response: &pb::AuthRoleGetResponse) -> String {
     let mut lines = Lines::default();
     lines.header(printer, response.header.as_ref());
@@ -255,7 +254,7 @@ pub fn role(printer: &Printer, response: &pb::AuthRoleGetResponse) -> String {
             1 => "WRITE",
             _ => "READWRITE",
         };
-        // With two spaces, as etcdctl has it.
+        // etcdctl prints two spaces here.
         lines.field("PermType", format_args!(" {kind}"));
         lines.bytes("Key", &permission.key);
         lines.bytes("RangeEnd", &permission.range_end);
@@ -263,7 +262,7 @@ pub fn role(printer: &Printer, response: &pb::AuthRoleGetResponse) -> String {
     lines.0
 }
 
-/// Role list.
+/// Formats the result of `role list`.
 pub fn roles(printer: &Printer, header: Option<&pb::ResponseHeader>, names: &[String]) -> String {
     let mut lines = Lines::default();
     lines.header(printer, header);

@@ -160,13 +160,13 @@ pub fn response(response: Option<&pb::ResponseHeader>) -> Object {
     Object::new().optional("header", header(response))
 }
 
-/// clientv3's own lease responses have the header's fields among theirs.
+/// clientv3's own lease responses embed the header's fields.
 pub fn flat_response(response: Option<&pb::ResponseHeader>) -> Object {
     let fields = response.map(|header| header_object(header).fields());
     Object::new().join(&fields.unwrap_or_default())
 }
 
-/// A pair.
+/// A key-value pair.
 pub fn pair(pair: &EncodedKeyValue) -> String {
     let pair = decode_pair(pair);
     Object::new()
@@ -238,7 +238,7 @@ pub fn txn(response: &pb::TxnResponse) -> String {
         .end()
 }
 
-/// A watch response as clientv3 has it.
+/// A watch response, in the form of clientv3's `WatchResponse`.
 pub fn watch(response: &pb::WatchResponse) -> String {
     let events: Vec<_> = response.events.iter().map(event).collect();
     let listed = match events.as_slice() {
@@ -279,7 +279,7 @@ pub fn member(member: &pb::Member, hex: bool) -> String {
         .end()
 }
 
-/// The response to a call about members; `added` only for MemberAdd.
+/// The response to a membership RPC; `added` only for MemberAdd.
 pub fn members(
     response: Option<&pb::ResponseHeader>,
     added: Option<&pb::Member>,
@@ -380,7 +380,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_and_texts_are_written_as_go_writes_them() {
+    fn bytes_and_strings_are_encoded_as_in_go() {
         for (bytes, text) in [("", ""), ("f", "Zg=="), ("fo", "Zm8="), ("foo", "Zm9v")] {
             assert_eq!(base64(bytes.as_bytes()), text);
         }
@@ -388,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn zeros_are_left_out() {
+    fn zero_values_are_omitted() {
         let response = pb::RangeResponse {
             header: Some(pb::ResponseHeader { cluster_id: 1, revision: 2, ..Default::default() }),
             ..Default::default()

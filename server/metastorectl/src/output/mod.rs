@@ -96,7 +96,7 @@ impl Printer {
     /// Creates the printer for a format name.
     ///
     /// # Errors
-    /// If there is no such format.
+    /// `BadFeature` if there is no such format.
     pub fn new(format: &str, hex: bool) -> Result<Self, Failure> {
         let format = match format {
             "simple" => Format::Simple,
@@ -105,7 +105,9 @@ impl Printer {
             "protobuf" => Format::Protobuf,
             "table" => Format::Table,
             _ => {
-                return Err(Failure::new(ExitCode::BadFeature, "unsupported output format"));
+                let hint = "--write-out must be simple, fields, json, protobuf or table";
+                let failure = Failure::new(ExitCode::BadFeature, "unsupported output format");
+                return Err(failure.with_hint(Some(hint.to_owned())));
             }
         };
         Ok(Self { format, hex, value_only: false })
@@ -141,10 +143,10 @@ impl Printer {
         Ok(())
     }
 
-    /// Get.
+    /// Prints the result of `get`.
     ///
     /// # Errors
-    /// If the format does not support this response. The same holds for the other methods.
+    /// `BadFeature` if the format does not support this response. The same holds for the other methods.
     pub fn range(&self, response: &pb::RangeResponse) -> PrintResult {
         self.show(
             response,
@@ -154,7 +156,7 @@ impl Printer {
         )
     }
 
-    /// Put.
+    /// Prints the result of `put`.
     pub fn put(&self, response: &pb::PutResponse) -> PrintResult {
         self.show(
             response,
@@ -164,7 +166,7 @@ impl Printer {
         )
     }
 
-    /// Del.
+    /// Prints the result of `del`.
     pub fn delete_range(&self, response: &pb::DeleteRangeResponse) -> PrintResult {
         self.show(
             response,
@@ -174,7 +176,7 @@ impl Printer {
         )
     }
 
-    /// Txn.
+    /// Prints the result of `txn`.
     pub fn txn(&self, response: &pb::TxnResponse) -> PrintResult {
         self.show(
             response,
@@ -201,7 +203,7 @@ impl Printer {
         )
     }
 
-    /// Lease grant.
+    /// Prints the result of `lease grant`.
     pub fn lease_grant(&self, response: &pb::LeaseGrantResponse) -> PrintResult {
         if self.format == Format::Protobuf {
             return Self::header_bytes(response.header.as_ref());
@@ -231,14 +233,14 @@ impl Printer {
     }
 
     /// Lease revoke. clientv3's response type is not a protobuf message.
-    pub fn lease_revoke(&self, sentence: &str, response: &pb::LeaseRevokeResponse) -> PrintResult {
+    pub fn lease_revoke(&self, summary: &str, response: &pb::LeaseRevokeResponse) -> PrintResult {
         if self.format == Format::Protobuf {
             return Err(Failure::new(
                 ExitCode::BadFeature,
                 "marshal unsupported for a lease revoke response",
             ));
         }
-        self.sentence(sentence, response)
+        self.summary(summary, response)
     }
 
     /// Prints a lease renewal.
@@ -262,7 +264,7 @@ impl Printer {
         )
     }
 
-    /// Lease timetolive.
+    /// Prints the result of `lease timetolive`.
     pub fn lease_time_to_live(
         &self,
         response: &pb::LeaseTimeToLiveResponse,
@@ -292,7 +294,7 @@ impl Printer {
         )
     }
 
-    /// Lease list.
+    /// Prints the result of `lease list`.
     pub fn leases(&self, response: &pb::LeaseLeasesResponse) -> PrintResult {
         if self.format == Format::Protobuf {
             return Self::header_bytes(response.header.as_ref());
@@ -316,7 +318,7 @@ impl Printer {
         )
     }
 
-    /// Member list.
+    /// Prints the result of `member list`.
     pub fn member_list(&self, response: &pb::MemberListResponse) -> PrintResult {
         let header = ["ID", "Status", "Name", "Peer Addrs", "Client Addrs", "Is Learner"];
         self.rows(
@@ -354,18 +356,17 @@ impl Printer {
         Ok(())
     }
 
-    /// Member add, remove, update and promote, whose output has a message, a header and
-    /// members.
+    /// Prints the result of `member add`, `remove`, `update` or `promote`.
     pub fn members(
         &self,
-        sentence: String,
+        summary: String,
         header: Option<&pb::ResponseHeader>,
         added: Option<&pb::Member>,
         members: &[pb::Member],
         message: &impl Message,
     ) -> PrintResult {
         match self.format {
-            Format::Simple => print_line(sentence),
+            Format::Simple => print_line(summary),
             Format::Json => print_line(json::members(header, added, members, self.hex)),
             Format::Protobuf => write_stdout(&message.encode_to_vec()),
             Format::Fields | Format::Table => return self.unsupported(),
@@ -373,7 +374,7 @@ impl Printer {
         Ok(())
     }
 
-    /// Endpoint health.
+    /// Prints the result of `endpoint health`.
     pub fn endpoint_health(&self, endpoints: &[EndpointHealth]) -> PrintResult {
         if self.format == Format::Simple {
             for health in endpoints {
@@ -423,7 +424,7 @@ impl Printer {
         )
     }
 
-    /// Endpoint status.
+    /// Prints the result of `endpoint status`.
     pub fn endpoint_status(&self, endpoints: &[(String, pb::StatusResponse)]) -> PrintResult {
         let header = [
             "endpoint",
@@ -452,7 +453,7 @@ impl Printer {
         )
     }
 
-    /// Endpoint hashkv.
+    /// Prints the result of `endpoint hashkv`.
     pub fn endpoint_hash_kv(&self, endpoints: &[(String, pb::HashKvResponse)]) -> PrintResult {
         self.rows(
             &["endpoint", "hash", "hash revision"],
@@ -485,19 +486,19 @@ impl Printer {
     }
 
     /// Prints a message in the simple format, and the header in the others.
-    pub fn sentence(&self, sentence: impl AsRef<[u8]>, response: &impl HeaderOnly) -> PrintResult {
+    pub fn summary(&self, summary: impl AsRef<[u8]>, response: &impl HeaderOnly) -> PrintResult {
         self.show(
             response,
-            || [sentence.as_ref(), b"\n"].concat(),
+            || [summary.as_ref(), b"\n"].concat(),
             || fields::header(self, response.header()),
             || json::response(response.header()).end(),
         )
     }
 
-    /// Move-leader and downgrade, which support only the simple, JSON and protobuf formats.
-    pub fn plain(&self, sentence: &str, response: &impl Message, json: String) -> PrintResult {
+    /// Prints a response that supports only the simple, JSON and protobuf formats.
+    pub fn plain(&self, summary: &str, response: &impl Message, json: String) -> PrintResult {
         match self.format {
-            Format::Simple => print_line(sentence),
+            Format::Simple => print_line(summary),
             Format::Json => print_line(json),
             Format::Protobuf => write_stdout(&response.encode_to_vec()),
             Format::Fields | Format::Table => return self.unsupported(),
@@ -505,7 +506,7 @@ impl Printer {
         Ok(())
     }
 
-    /// Role get.
+    /// Prints the result of `role get`.
     pub fn role(&self, name: &str, response: &pb::AuthRoleGetResponse) -> PrintResult {
         self.show(
             response,
@@ -523,7 +524,7 @@ impl Printer {
         header: Option<&pb::ResponseHeader>,
         response: &impl Message,
     ) -> PrintResult {
-        // etcdctl shows users in lines only.
+        // etcdctl has no `fields` format for users.
         if self.format == Format::Fields && name == "users" {
             return self.unsupported();
         }
@@ -536,7 +537,7 @@ impl Printer {
         )
     }
 
-    /// User get.
+    /// Prints the result of `user get`.
     pub fn user(&self, name: &str, response: &pb::AuthUserGetResponse) -> PrintResult {
         if self.format == Format::Fields {
             return self.unsupported();
@@ -553,9 +554,9 @@ impl Printer {
         )
     }
 
-    /// Auth status.
+    /// Prints the result of `auth status`.
     pub fn auth_status(&self, response: &pb::AuthStatusResponse) -> PrintResult {
-        let sentence = format!(
+        let summary = format!(
             "Authentication Status: {}\nAuthRevision: {}",
             response.enabled, response.auth_revision
         );
@@ -563,7 +564,7 @@ impl Printer {
             .boolean("enabled", response.enabled)
             .number("authRevision", response.auth_revision)
             .end();
-        self.plain(&sentence, response, json)
+        self.plain(&summary, response, json)
     }
 }
 

@@ -8,7 +8,6 @@ use metastore_revision_model::prefix_end;
 
 use super::{Printer, decode_pair, hex_id};
 
-/// The role that may do everything.
 const ROOT_ROLE: &str = "root";
 
 fn push_bytes(text: &mut Vec<u8>, bytes: &[u8], hex: bool) {
@@ -30,7 +29,7 @@ fn push_pair(printer: &Printer, text: &mut Vec<u8>, pair: &EncodedKeyValue) {
     push_bytes(text, &pair.value, printer.hex);
 }
 
-/// Get.
+/// Formats the result of `get`.
 pub fn range(printer: &Printer, response: &pb::RangeResponse) -> Vec<u8> {
     let mut text = Vec::new();
     for pair in &response.kvs {
@@ -39,7 +38,7 @@ pub fn range(printer: &Printer, response: &pb::RangeResponse) -> Vec<u8> {
     text
 }
 
-/// Put.
+/// Formats the result of `put`.
 pub fn put(printer: &Printer, response: &pb::PutResponse) -> Vec<u8> {
     let mut text = b"OK\n".to_vec();
     if let Some(pair) = &response.prev_kv {
@@ -48,7 +47,7 @@ pub fn put(printer: &Printer, response: &pb::PutResponse) -> Vec<u8> {
     text
 }
 
-/// Del.
+/// Formats the result of `del`.
 pub fn delete_range(printer: &Printer, response: &pb::DeleteRangeResponse) -> Vec<u8> {
     let mut text = format!("{}\n", response.deleted).into_bytes();
     for pair in &response.prev_kvs {
@@ -57,7 +56,7 @@ pub fn delete_range(printer: &Printer, response: &pb::DeleteRangeResponse) -> Ve
     text
 }
 
-/// Txn.
+/// Formats the result of `txn`.
 pub fn txn(printer: &Printer, response: &pb::TxnResponse) -> Vec<u8> {
     use pb::response_op::Response;
     let mut text = if response.succeeded { b"SUCCESS\n".to_vec() } else { b"FAILURE\n".to_vec() };
@@ -98,7 +97,7 @@ pub const fn event_type(number: i32) -> &'static str {
     }
 }
 
-/// Lease timetolive.
+/// Formats the result of `lease timetolive`.
 pub fn lease_time_to_live(response: &pb::LeaseTimeToLiveResponse, keys: bool) -> Vec<u8> {
     if response.granted_ttl == 0 && response.ttl == -1 {
         return format!("lease {:016x} already expired\n", response.id).into_bytes();
@@ -198,21 +197,21 @@ pub fn alarms(response: &pb::AlarmResponse) -> Vec<u8> {
     text.into_bytes()
 }
 
-/// Lines.
+/// Formats one item per line.
 pub fn lines(lines: &[String]) -> Vec<u8> {
     lines.iter().map(|line| format!("{line}\n")).collect::<String>().into_bytes()
 }
 
-/// Role get.
+/// Formats the result of `role get`.
 pub fn role(name: &str, response: &pb::AuthRoleGetResponse) -> Vec<u8> {
     const READ: i32 = 0;
     const WRITE: i32 = 1;
     const READ_WRITE: i32 = 2;
     let mut text = format!("Role {name}\n").into_bytes();
-    let everything = name == ROOT_ROLE && response.perm.is_empty();
+    let has_full_access = name == ROOT_ROLE && response.perm.is_empty();
     for (title, perm_type) in [("KV Read:\n", READ), ("KV Write:\n", WRITE)] {
         text.extend_from_slice(title.as_bytes());
-        if everything {
+        if has_full_access {
             text.extend_from_slice(b"\t[, <open ended>\n");
             continue;
         }

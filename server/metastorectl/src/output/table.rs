@@ -1,6 +1,6 @@
-//! Tables with a frame of lines, headlines in capitals and centred, cells to the right.
+//! Bordered tables with centred, uppercase headers and right-aligned cells.
 
-/// Text of a table.
+/// Renders a table.
 pub fn render(header: &[&str], rows: &[Vec<String>]) -> String {
     let header: Vec<String> = header.iter().map(|title| title.to_uppercase()).collect();
     let width = |text: &str| text.chars().count();

@@ -88,7 +88,7 @@ struct State {
 struct Entry {
     cache_key: CacheKey,
     response: Bytes,
-    used: u64,
+    used_at: u64,
 }
 
 /// A read in flight.
@@ -106,7 +106,7 @@ impl Cache {
             state.remove(&cache_key.encoded);
             return CacheResult::Compacted;
         }
-        match state.used(&cache_key.encoded) {
+        match state.touch(&cache_key.encoded) {
             Some(response) => CacheResult::Hit(response),
             None => CacheResult::Miss,
         }
@@ -175,10 +175,10 @@ impl State {
         self.clock
     }
 
-    fn used(&mut self, cache_key: &Bytes) -> Option<Bytes> {
+    fn touch(&mut self, cache_key: &Bytes) -> Option<Bytes> {
         let now = self.tick();
         let entry = self.entries.get_mut(cache_key)?;
-        let before = std::mem::replace(&mut entry.used, now);
+        let before = std::mem::replace(&mut entry.used_at, now);
         let response = entry.response.clone();
         self.lru.remove(&before);
         self.lru.insert(now, cache_key.clone());
@@ -187,11 +187,11 @@ impl State {
 
     fn insert(&mut self, cache_key: CacheKey, response: Bytes) {
         self.remove(&cache_key.encoded);
-        let used = self.tick();
+        let used_at = self.tick();
         self.bytes += response.len();
-        self.lru.insert(used, cache_key.encoded.clone());
+        self.lru.insert(used_at, cache_key.encoded.clone());
         let key = cache_key.encoded.clone();
-        let entry = Entry { cache_key, response, used };
+        let entry = Entry { cache_key, response, used_at };
         self.entries.insert(key, entry);
         while self.entries.len() > ENTRIES_MAX || self.bytes > BYTES_MAX {
             let Some((_, oldest)) = self.lru.first_key_value() else {
@@ -204,7 +204,7 @@ impl State {
 
     fn remove(&mut self, cache_key: &Bytes) {
         if let Some(entry) = self.entries.remove(cache_key) {
-            self.lru.remove(&entry.used);
+            self.lru.remove(&entry.used_at);
             self.bytes -= entry.response.len();
         }
     }

@@ -14,9 +14,8 @@ use tonic::Status;
 use super::namespace::Namespace;
 
 /// Attempts per endpoint to get a recent enough revision, as in clientv3.
-const ORDER_TRIES_PER_ENDPOINT: usize = 5;
-/// Delay between those attempts.
-const ORDER_RETRY_DELAY: Duration = Duration::from_millis(10);
+const ATTEMPTS_PER_ENDPOINT: usize = 5;
+const RETRY_DELAY: Duration = Duration::from_millis(10);
 /// clientv3's text.
 const NO_GREATER_REVISION: &str =
     "etcdclient: no cluster members have a revision higher than the previously received revision";
@@ -32,7 +31,7 @@ pub struct ClusterKeys {
 /// Decodes a message.
 ///
 /// # Errors
-/// `Internal` if it is malformed.
+/// `Internal` if it is malformed. Return it to the client.
 pub fn decode<M: Message + Default>(message: Bytes) -> Result<M, Status> {
     M::decode(message)
         .map_err(|error| Status::internal(format!("grpc: error unmarshalling request: {error}")))
@@ -44,15 +43,15 @@ pub fn encode(message: &impl Message) -> Bytes {
 }
 
 impl ClusterKeys {
-    /// With `keeps_order`, reads are monotonic (`--experimental-serializable-ordering`).
-    pub fn new(upstream: Cluster, namespace: Namespace, keeps_order: bool) -> Self {
-        Self { upstream, namespace, highest_revision: keeps_order.then(AtomicI64::default) }
+    /// With `is_monotonic`, reads are monotonic (`--experimental-serializable-ordering`).
+    pub fn new(upstream: Cluster, namespace: Namespace, is_monotonic: bool) -> Self {
+        Self { upstream, namespace, highest_revision: is_monotonic.then(AtomicI64::default) }
     }
 
     /// Reads a range. `message` is the encoded `request`.
     ///
     /// # Errors
-    /// The cluster's status, `Unavailable` if it is unreachable, or `Unknown` if no member is recent enough.
+    /// The cluster's status, `Unavailable` if it is unreachable, or `Unknown` if no member is recent enough. Return it to the client.
     pub async fn range(
         &self,
         headers: &HeaderMap,
@@ -65,7 +64,7 @@ impl ClusterKeys {
             self.namespace.range(&mut request)?;
             encode(&request)
         };
-        let response = self.ordered(headers, message).await?;
+        let response = self.monotonic_range(headers, message).await?;
         if self.namespace.is_empty() {
             return Ok(response);
         }
@@ -77,7 +76,7 @@ impl ClusterKeys {
     /// Runs a transaction in the namespace.
     ///
     /// # Errors
-    /// The cluster's status, or `Unavailable` if it is unreachable.
+    /// The cluster's status, or `Unavailable` if it is unreachable. Do not retry: the transaction may have been applied.
     pub async fn txn(&self, headers: &HeaderMap, mut request: TxnRequest) -> Result<Bytes, Status> {
         self.namespace.txn(&mut request)?;
         let path = rpc::TXN.path();
@@ -88,13 +87,13 @@ impl ClusterKeys {
     }
 
     /// Retries while the response is older than one returned before.
-    async fn ordered(&self, headers: &HeaderMap, message: Bytes) -> Result<Bytes, Status> {
+    async fn monotonic_range(&self, headers: &HeaderMap, message: Bytes) -> Result<Bytes, Status> {
         let path = rpc::RANGE.path();
         let Some(highest) = &self.highest_revision else {
             return self.upstream.unary(path, headers, message).await;
         };
         let before = highest.load(Ordering::Acquire);
-        for _ in 0..ORDER_TRIES_PER_ENDPOINT * self.upstream.endpoint_count() + 1 {
+        for _ in 0..ATTEMPTS_PER_ENDPOINT * self.upstream.endpoint_count() + 1 {
             let response = self.upstream.unary(path, headers, message.clone()).await?;
             let decoded: RangeResponse = decode(response.clone())?;
             let revision = decoded.header.map_or(0, |header| header.revision);
@@ -102,7 +101,7 @@ impl ClusterKeys {
                 highest.fetch_max(revision, Ordering::AcqRel);
                 return Ok(response);
             }
-            tokio::time::sleep(ORDER_RETRY_DELAY).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
         Err(Status::unknown(NO_GREATER_REVISION))
     }

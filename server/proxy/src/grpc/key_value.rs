@@ -40,7 +40,7 @@ impl KeyValueProxy {
     /// Handles `Range`.
     ///
     /// # Errors
-    /// `InvalidArgument` for an empty key, `OutOfRange` for a compacted revision, or the cluster's status.
+    /// `InvalidArgument` for an empty key, `OutOfRange` for a compacted revision, or the cluster's status. Return it to the client.
     pub async fn range(&self, headers: &HeaderMap, message: Bytes) -> Result<Bytes, Status> {
         let request: RangeRequest = decode(message.clone())?;
         if request.key.is_empty() {
@@ -74,7 +74,7 @@ impl KeyValueProxy {
     /// Handles `RangeStream`.
     ///
     /// # Errors
-    /// `InvalidArgument` for an empty key, or the cluster's status if the stream cannot be opened.
+    /// `InvalidArgument` for an empty key, or the cluster's status if the stream cannot be opened. Return it to the client.
     pub async fn range_stream(
         &self,
         headers: &HeaderMap,
@@ -129,7 +129,7 @@ impl KeyValueProxy {
             namespace.strip_put(&mut response);
             Ok(encode(&response))
         };
-        self.change(forward, &[interval]).await
+        self.write(forward, &[interval]).await
     }
 
     /// Handles `DeleteRange`. Fails with the cluster's status, or `Unavailable` if it is unreachable.
@@ -149,7 +149,7 @@ impl KeyValueProxy {
             namespace.strip_delete_range(&mut response);
             Ok(encode(&response))
         };
-        self.change(forward, &[interval]).await
+        self.write(forward, &[interval]).await
     }
 
     /// Handles `Txn`. Fails with the cluster's status, or `Unavailable` if it is unreachable.
@@ -164,7 +164,7 @@ impl KeyValueProxy {
             }
             self.keys.txn(headers, request).await
         };
-        self.change(forward, &changed).await
+        self.write(forward, &changed).await
     }
 
     /// Handles `Compact`. Fails with the cluster's status, or `Unavailable` if it is unreachable.
@@ -176,14 +176,14 @@ impl KeyValueProxy {
         Ok(response)
     }
 
-    async fn change(
+    async fn write(
         &self,
         forward: impl Future<Output = Result<Bytes, Status>>,
         changed: &[Interval],
     ) -> Result<Bytes, Status> {
-        let change = PendingWrite { cache: &self.cache, changed };
+        let write = PendingWrite { cache: &self.cache, changed };
         let response = forward.await;
-        drop(change);
+        drop(write);
         self.update_cache_gauge();
         response
     }

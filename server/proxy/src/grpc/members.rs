@@ -85,7 +85,6 @@ pub struct Members {
     entries: Mutex<BTreeMap<Bytes, Entry>>,
 }
 
-/// This machine's host name.
 fn host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
@@ -110,7 +109,7 @@ impl Members {
     /// Handles `MemberList`.
     ///
     /// # Errors
-    /// The cluster's status, or `Unknown` if a registration is malformed.
+    /// The cluster's status, or `Unknown` if a registration is malformed. Return it to the client.
     pub async fn list(&self, headers: &HeaderMap, message: Bytes) -> Result<Bytes, Status> {
         if self.options.advertise_url.is_empty() {
             let path = rpc::MEMBER_LIST.path();
@@ -269,7 +268,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_have_the_form_of_etcd() {
+    fn registrations_use_etcds_format() {
         let text = r#"{"Op":0,"Addr":"10.0.0.1:23790","Metadata":"{\"name\":\"a\"}"}"#;
         let entry = parse(text.as_bytes()).expect("an entry");
         assert_eq!(serde_json::to_string(&entry).expect("JSON"), text);

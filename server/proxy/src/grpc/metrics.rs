@@ -24,7 +24,7 @@ impl ProxyMetrics {
             let gauge = IntGauge::new(format!("etcd_grpc_proxy_{name}"), help);
             let gauge = gauge.expect("the name is valid");
             let registered = registry.register(Box::new(gauge.clone()));
-            registered.expect("a name has one handle");
+            registered.expect("the name is unique");
             gauge
         };
         let events_coalescing = IntCounter::new(
@@ -32,7 +32,7 @@ impl ProxyMetrics {
             "Events that the cluster did not have to send again, because several clients watch the same keys.",
         )
         .expect("the name is valid");
-        registry.register(Box::new(events_coalescing.clone())).expect("a name has one handle");
+        registry.register(Box::new(events_coalescing.clone())).expect("the name is unique");
         Self {
             watchers_coalescing: gauge(
                 "watchers_coalescing_total",

@@ -45,7 +45,7 @@ use metastore_grpc::{
 };
 use metastore_network::sockets::{ACCEPT_RETRY_INTERVAL, Address, BoundSocket, Socket};
 use metastore_network::tls::{ClientTls, Endpoint, ServerTls, TlsSettings};
-use metastore_network::{Callers, ListenUrl, tls};
+use metastore_network::{ListenUrl, ListenerKind, tls};
 use metastore_proto::etcdserverpb::{
     LeaseTimeToLiveResponse, MemberListRequest, MemberListResponse,
 };
@@ -65,7 +65,7 @@ use self::metrics::ProxyMetrics;
 use self::namespace::Namespace;
 use self::options::Options;
 use self::watch::{RECEIVE_BYTES_MAX, WatchProxy};
-use crate::client_records::ClientRecords;
+use crate::client_records::SrvDiscovery;
 use crate::command_line;
 
 /// The name of the subcommand.
@@ -130,11 +130,11 @@ async fn proxy(options: Options) -> anyhow::Result<()> {
         },
     ));
     if let Some((socket, endpoint)) = metrics_socket {
-        let socket = socket.register(Callers::Monitors)?;
+        let socket = socket.register(ListenerKind::Metrics)?;
         tokio::spawn(accept(socket, Arc::new(endpoint), Arc::clone(&serving)));
     }
     let endpoint = endpoint(listen_tls.as_ref(), Traffic::Both)?;
-    let socket = socket.register(Callers::Clients)?;
+    let socket = socket.register(ListenerKind::Clients)?;
     tracing::info!(address = options.listen_addr, "started gRPC proxy");
     init_daemon::notify_ready();
     accept(socket, Arc::new(endpoint), serving).await;
@@ -206,7 +206,7 @@ fn bind_metrics(
 }
 
 async fn connect(options: &Options) -> anyhow::Result<Cluster> {
-    let discovered = ClientRecords {
+    let discovered = SrvDiscovery {
         domain: &options.discovery_srv,
         name: &options.discovery_srv_name,
         accepts_insecure: options.insecure_discovery,
@@ -313,7 +313,6 @@ async fn accept(socket: Socket, endpoint: Arc<ClientEndpoint>, serving: Arc<Serv
     }
 }
 
-/// Serves clients.
 struct Proxy {
     upstream: Cluster,
     namespace: Namespace,
@@ -496,7 +495,7 @@ impl ConnectionService for Proxy {
         if let Some(rejection) = rejection(&request) {
             return std::future::ready(rejection).boxed();
         }
-        if compression::is_announced(&request) {
+        if compression::is_compressed(&request) {
             let handler = move |request| proxy.call_grpc(request, remote);
             return compression::call(request, RECEIVE_BYTES_MAX, handler).boxed();
         }

@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn responses_lose_the_prefix() {
+    fn the_prefix_is_stripped_from_events() {
         let namespace = Namespace::new("ns/");
         let fields = |key: &'static str| KeyValue {
             key: key.into(),
@@ -221,7 +221,7 @@ mod tests {
         };
         namespace.strip_event(&mut event);
         for pair in [event.kv, event.prev_kv] {
-            assert_eq!(pair.expect("there").decode(), Ok(fields("a")));
+            assert_eq!(pair.expect("a pair").decode(), Ok(fields("a")));
         }
     }
 }

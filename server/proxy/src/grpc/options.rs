@@ -140,7 +140,7 @@ impl Options {
     /// Rejects invalid combinations, in the same order and with the same texts as etcd.
     ///
     /// # Errors
-    /// The message for the user.
+    /// A message that describes the invalid flags. Print it, and exit.
     pub fn check(&self) -> anyhow::Result<()> {
         if !self.resolver_prefix.is_empty() && self.resolver_ttl < 1 {
             bail!("invalid resolver-ttl {}", self.resolver_ttl);

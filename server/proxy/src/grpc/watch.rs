@@ -65,7 +65,7 @@ struct Inner {
     namespace: Namespace,
     groups: Mutex<HashMap<WatchKey, Arc<Mutex<Group>>>>,
     /// The last id given to a receiver or broadcast.
-    numbers: AtomicU64,
+    last_id: AtomicU64,
     /// Events that the cluster did not have to send again.
     events_coalesced: IntCounter,
 }
@@ -111,7 +111,7 @@ struct Group {
 
 /// One upstream watch and its receivers.
 struct Broadcast {
-    number: u64,
+    id: u64,
     /// The first revision not yet sent. 0: the cluster has not reported the start yet.
     next_revision: i64,
     is_created: bool,
@@ -147,7 +147,6 @@ struct Receiver {
     last_header: Option<ResponseHeader>,
 }
 
-/// A client's stream.
 struct ClientStream {
     responses: mpsc::Sender<Bytes>,
     /// The stream's final status, once it has one.
@@ -156,10 +155,9 @@ struct ClientStream {
     watches: Mutex<Watches>,
 }
 
-/// The watches of a client's stream.
 #[derive(Default)]
 struct Watches {
-    /// The [`WatchKey`] of each watch, and the number of its receiver.
+    /// The [`WatchKey`] of each watch, and the id of its receiver.
     opened: HashMap<i64, (WatchKey, u64)>,
     /// Where the search for a free id starts. As in etcd, ids are not reused.
     next_id: i64,
@@ -213,7 +211,7 @@ impl WatchProxy {
             upstream,
             namespace,
             groups: Mutex::default(),
-            numbers: AtomicU64::new(0),
+            last_id: AtomicU64::new(0),
             events_coalesced,
         }))
     }
@@ -341,41 +339,41 @@ impl WatchProxy {
     /// Removes all watches of a client.
     fn remove_watches(&self, stream: &ClientStream) {
         let watches = std::mem::take(&mut stream.watches.lock().opened);
-        for (watch_key, number) in watches.into_values() {
-            self.remove(&watch_key, number);
+        for (watch_key, id) in watches.into_values() {
+            self.remove(&watch_key, id);
         }
     }
 
-    fn next_number(&self) -> u64 {
-        self.0.numbers.fetch_add(1, Ordering::Relaxed) + 1
+    fn allocate_id(&self) -> u64 {
+        self.0.last_id.fetch_add(1, Ordering::Relaxed) + 1
     }
 
     fn add(&self, watch_key: WatchKey, receiver: Receiver, start_revision: i64) {
-        let number = self.next_number();
+        let id = self.allocate_id();
         let stream = Arc::clone(&receiver.stream);
-        let watches = (watch_key.clone(), number);
+        let watches = (watch_key.clone(), id);
         stream.watches.lock().opened.insert(receiver.watch_id, watches);
         let mut groups = self.0.groups.lock();
         let group = Arc::clone(groups.entry(watch_key.clone()).or_default());
         let mut locked = group.lock();
-        let broadcast = self.next_number();
+        let broadcast = self.allocate_id();
         let run_upstream =
             self.clone().run_upstream(watch_key, Arc::clone(&group), broadcast, start_revision);
         locked.broadcasts.push(Broadcast {
-            number: broadcast,
+            id: broadcast,
             next_revision: start_revision,
             is_created: false,
             is_synced: false,
-            receivers: HashMap::from([(number, receiver)]),
+            receivers: HashMap::from([(id, receiver)]),
             _task: UpstreamTask(Some(tokio::spawn(run_upstream).abort_handle())),
         });
     }
 
     fn cancel(&self, watch_id: i64, stream: &Arc<ClientStream>) {
-        let Some((watch_key, number)) = stream.watches.lock().opened.remove(&watch_id) else {
+        let Some((watch_key, id)) = stream.watches.lock().opened.remove(&watch_id) else {
             return;
         };
-        if let Some(receiver) = self.remove(&watch_key, number) {
+        if let Some(receiver) = self.remove(&watch_key, id) {
             stream.send(&WatchResponse {
                 header: receiver.last_header,
                 watch_id,
@@ -385,11 +383,11 @@ impl WatchProxy {
         }
     }
 
-    fn remove(&self, watch_key: &WatchKey, number: u64) -> Option<Receiver> {
+    fn remove(&self, watch_key: &WatchKey, id: u64) -> Option<Receiver> {
         let mut groups = self.0.groups.lock();
         let group = Arc::clone(groups.get(watch_key)?);
         let mut locked = group.lock();
-        let receiver = locked.remove(number);
+        let receiver = locked.remove(id);
         if locked.broadcasts.is_empty() {
             groups.remove(watch_key);
         }
@@ -401,14 +399,14 @@ impl WatchProxy {
         self,
         watch_key: WatchKey,
         group: Arc<Mutex<Group>>,
-        number: u64,
+        id: u64,
         start_revision: i64,
     ) {
         let mut start_revision = start_revision;
         while let Some(status) =
-            self.run_upstream_once(&watch_key, &group, number, start_revision).await
+            self.run_upstream_once(&watch_key, &group, id, start_revision).await
         {
-            match group.lock().on_upstream_lost(number, &status) {
+            match group.lock().on_upstream_lost(id, &status) {
                 Some(next_revision) => start_revision = next_revision,
                 None => break,
             }
@@ -427,7 +425,7 @@ impl WatchProxy {
         &self,
         watch_key: &WatchKey,
         group: &Mutex<Group>,
-        number: u64,
+        id: u64,
         start_revision: i64,
     ) -> Option<Status> {
         let create = WatchCreateRequest {
@@ -453,7 +451,7 @@ impl WatchProxy {
                     self.0.namespace.strip_event(event);
                 }
             }
-            let is_needed = group.lock().dispatch(number, response, &self.0.events_coalesced);
+            let is_needed = group.lock().dispatch(id, response, &self.0.events_coalesced);
             if !is_needed {
                 return None;
             }
@@ -477,8 +475,8 @@ fn filters(create: &WatchCreateRequest) -> Vec<EventType> {
 }
 
 impl Group {
-    fn position(&self, number: u64) -> Option<usize> {
-        self.broadcasts.iter().position(|broadcast| broadcast.number == number)
+    fn position(&self, id: u64) -> Option<usize> {
+        self.broadcasts.iter().position(|broadcast| broadcast.id == id)
     }
 
     fn remove(&mut self, receiver: u64) -> Option<Receiver> {
@@ -494,8 +492,8 @@ impl Group {
     }
 
     /// Handles a lost watch. Returns the revision to resume from, or `None` if it cannot resume.
-    fn on_upstream_lost(&mut self, number: u64, status: &Status) -> Option<i64> {
-        let position = self.position(number)?;
+    fn on_upstream_lost(&mut self, id: u64, status: &Status) -> Option<i64> {
+        let position = self.position(id)?;
         let broadcast = &mut self.broadcasts[position];
         broadcast.is_synced = false;
         if EtcdError::NoLeader.matches(status) {
@@ -523,13 +521,13 @@ impl Group {
     }
 
     /// Sends a response to the receivers of a broadcast. Returns whether its watch is still needed.
-    fn dispatch(&mut self, number: u64, response: WatchResponse, coalesced: &IntCounter) -> bool {
-        let Some(position) = self.position(number) else {
+    fn dispatch(&mut self, id: u64, response: WatchResponse, coalesced: &IntCounter) -> bool {
+        let Some(position) = self.position(id) else {
             return false;
         };
         if response.canceled {
             // A reopened watch uses its original token, which may have expired. Its clients have newer ones.
-            let reason = Status::unavailable(text_of(&response.cancel_reason));
+            let reason = Status::unavailable(strip_status_code(&response.cancel_reason));
             if self.broadcasts[position].is_created && needs_login(&reason) {
                 for receiver in self.broadcasts.swap_remove(position).receivers.values() {
                     receiver.stream.fail(reason.clone());
@@ -542,21 +540,21 @@ impl Group {
             return false;
         }
         self.broadcasts[position].dispatch(response, coalesced);
-        self.try_merge(number)
+        self.try_merge(id)
     }
 
     /// Merges a broadcast into another one that is not ahead of it, if there is one. Returns whether it still exists.
-    fn try_merge(&mut self, number: u64) -> bool {
-        let Some(position) = self.position(number) else {
+    fn try_merge(&mut self, id: u64) -> bool {
+        let Some(position) = self.position(id) else {
             return false;
         };
         let next_revision = self.broadcasts[position].next_revision;
         let other = self.broadcasts.iter().find(|other| {
             let covers = other.next_revision == next_revision
                 || (other.is_synced && other.next_revision < next_revision);
-            other.number != number && other.is_created && covers
+            other.id != id && other.is_created && covers
         });
-        let Some(other) = other.map(|other| other.number) else {
+        let Some(other) = other.map(|other| other.id) else {
             return true;
         };
         let moved = std::mem::take(&mut self.broadcasts[position].receivers);
@@ -611,7 +609,7 @@ fn revision_of(event: &Event) -> i64 {
 impl Receiver {
     fn created(&mut self, header: Option<ResponseHeader>, next_revision: i64) {
         // If the upstream watch was reopened, the client already has its create response.
-        let Some(waiting) = self.created.take() else {
+        let Some(waiter) = self.created.take() else {
             return;
         };
         if self.next_revision == 0 {
@@ -625,7 +623,7 @@ impl Receiver {
             ..Default::default()
         });
         // The client may have disconnected.
-        let _ = waiting.send(());
+        let _ = waiter.send(());
     }
 
     fn progress(&mut self, header: Option<ResponseHeader>) {
@@ -669,7 +667,7 @@ impl Receiver {
         }
     }
 
-    /// Tells the client that the cluster has cancelled the watch.
+    /// Notifies the client that the cluster has cancelled the watch.
     fn canceled(self, response: &WatchResponse) {
         let was_created = self.created.is_none();
         self.stream.watches.lock().opened.remove(&self.watch_id);
@@ -679,14 +677,14 @@ impl Receiver {
             created: !was_created,
             canceled: true,
             compact_revision: response.compact_revision,
-            cancel_reason: text_of(&response.cancel_reason).to_owned(),
+            cancel_reason: strip_status_code(&response.cancel_reason).to_owned(),
             ..Default::default()
         });
     }
 }
 
 /// Strips the status code from a cancel reason. Members include it, but etcd's proxy does not.
-fn text_of(reason: &str) -> &str {
+fn strip_status_code(reason: &str) -> &str {
     match reason.strip_prefix("rpc error: code = ") {
         Some(rest) => rest.split_once(" desc = ").map_or(reason, |(_, text)| text),
         None => reason,
@@ -755,9 +753,9 @@ mod tests {
     fn a_watch_is_not_merged_into_one_that_may_be_compacted() {
         let coalesced = IntCounter::new("events", "help").expect("a valid name");
         let mut group = Group::default();
-        let mut create = |number, next_revision| {
+        let mut create = |id, next_revision| {
             group.broadcasts.push(Broadcast {
-                number,
+                id,
                 next_revision,
                 is_created: false,
                 is_synced: false,
@@ -766,7 +764,7 @@ mod tests {
             });
             let header = Some(ResponseHeader { revision: 9, ..Default::default() });
             group.dispatch(
-                number,
+                id,
                 WatchResponse { header, created: true, ..Default::default() },
                 &coalesced,
             )

@@ -44,7 +44,7 @@ struct Arguments {
     /// How many times both servers are measured [default: 3; quick: 2 for one member, otherwise 1; short: 1 for large
     /// loads and many connections, otherwise 3].
     #[arg(long)]
-    alternations: Option<usize>,
+    rounds: Option<usize>,
     /// Duration of each load in seconds [default: 5; quick and short: 2].
     #[arg(long)]
     seconds: Option<f64>,
@@ -68,7 +68,7 @@ struct Arguments {
     results: PathBuf,
     /// Path of etcd's `benchmark` tool, to measure with it as well.
     #[arg(long)]
-    second_opinion: Option<PathBuf>,
+    etcd_benchmark: Option<PathBuf>,
     /// Print MetaStore's CPU time by thread.
     #[arg(long)]
     threads: bool,
@@ -126,15 +126,15 @@ async fn compare(arguments: &Arguments) -> Result<ExitCode, Box<dyn std::error::
     let mut failures = Vec::new();
     let selected = arguments.groups.iter().copied().filter(|group| plan.wants_group(*group));
     for group in selected {
-        for alternation in 0..alternations(arguments, group) {
-            results.alternate();
+        for round in 0..rounds(arguments, group) {
+            results.start_round();
             // etcd's own advice is to stay below 8 GiB.
             let first = usize::from(group == Group::Huge);
             for (side, server) in servers.iter().enumerate().skip(first) {
                 let started = Instant::now();
                 let mut emit = |outcome: metastore_bench::rows::Outcome| {
                     let line = serde_json::json!({
-                        "program": server.name, "alternation": alternation,
+                        "program": server.name, "round": round,
                         "group": format!("{group:?}"), "row": outcome.row, "values": outcome.values,
                     });
                     // Ignore write errors: the table does not depend on the raw results.
@@ -144,7 +144,7 @@ async fn compare(arguments: &Arguments) -> Result<ExitCode, Box<dyn std::error::
                 let measured =
                     measure_group(&plan, group, server, &arguments.data, &mut emit).await;
                 eprintln!(
-                    "{group:?} {alternation} {}: {:.0} s",
+                    "{group:?} {round} {}: {:.0} s",
                     server.name,
                     started.elapsed().as_secs_f64()
                 );
@@ -165,7 +165,7 @@ async fn compare(arguments: &Arguments) -> Result<ExitCode, Box<dyn std::error::
     println!("{} of {checked} requirements missed", missed.len());
     missed.iter().for_each(|line| println!("  {line}"));
     if let Some(page) = &arguments.page {
-        fs::write(page.with_extension("svg"), results.picture())?;
+        fs::write(page.with_extension("svg"), results.chart())?;
         let verdict = format!("{} of {checked} requirements missed.", missed.len());
         write_page(page, &format!("{}\n\n{tables}\n{verdict}", heading(arguments, &machine)))?;
     }
@@ -188,12 +188,12 @@ fn plan(arguments: &Arguments) -> Result<Plan, String> {
         quick: arguments.quick,
         duration: Duration::from_secs_f64(arguments.seconds.unwrap_or(seconds)),
         large_keys: arguments.keys.unwrap_or(keys),
-        benchmark_tool: arguments.second_opinion.clone(),
+        benchmark_tool: arguments.etcd_benchmark.clone(),
         benchmark_calls: if arguments.short { 30_000 } else { 100_000 },
     })
 }
 
-fn alternations(arguments: &Arguments, group: Group) -> usize {
+fn rounds(arguments: &Arguments, group: Group) -> usize {
     let default = match (arguments.quick, group) {
         (_, Group::Huge) => 1,
         (false, Group::Large | Group::Objects | Group::Connections) if arguments.short => 1,
@@ -201,7 +201,7 @@ fn alternations(arguments: &Arguments, group: Group) -> usize {
         (true, Group::One) => 2,
         (true, _) => 1,
     };
-    arguments.alternations.unwrap_or(default)
+    arguments.rounds.unwrap_or(default)
 }
 
 fn heading(arguments: &Arguments, machine: &str) -> String {
@@ -209,7 +209,7 @@ fn heading(arguments: &Arguments, machine: &str) -> String {
         .skip(1)
         .filter(|word| !word.contains('/'))
         .filter(|word| {
-            !["--etcd", "--metastore", "--data", "--page", "--results", "--second-opinion"]
+            !["--etcd", "--metastore", "--data", "--page", "--results", "--etcd-benchmark"]
                 .contains(&word.as_str())
         })
         .collect();
@@ -218,14 +218,14 @@ fn heading(arguments: &Arguments, machine: &str) -> String {
         words => format!("make bench ARGUMENTS=\"{}\"", words.join(" ")),
     };
     format!(
-        "Measured {} with `{}`; {} alternations ({} of large loads and many connections). {machine}\n\n\
-         A ratio is MetaStore's result divided by etcd's in the same alternation; the table shows the median and \
+        "Measured {} with `{}`; {} rounds ({} for large loads and many connections). {machine}\n\n\
+         A ratio is MetaStore's result divided by etcd's in the same round; the table shows the median and \
          the range. CPU is the total of all members, per operation. ⚠ marks rows during \
          which other processes used the machine, with their CPU share.",
         utc("%Y-%m-%d"),
         command.trim(),
-        alternations(arguments, Group::One),
-        alternations(arguments, Group::Large),
+        rounds(arguments, Group::One),
+        rounds(arguments, Group::Large),
     )
 }
 

@@ -106,7 +106,7 @@ impl Recorder {
 
     /// Adds the counts of another client.
     pub fn add(&mut self, other: Self) {
-        self.histogram.add(&other.histogram).expect("all histograms have one shape");
+        self.histogram.add(&other.histogram).expect("all histograms have the same bounds");
         self.operations += other.operations;
         self.errors += other.errors;
         self.conflicts += other.conflicts;

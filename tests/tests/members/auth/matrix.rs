@@ -178,9 +178,9 @@ const ADMINISTRATION: &[&str] = &[
 
 fn keys(users: &[&str]) -> String {
     let mut script = String::new();
-    for who in users {
+    for caller in users {
         for command in KEYS {
-            let _ = writeln!(script, "{who}: {command}");
+            let _ = writeln!(script, "{caller}: {command}");
         }
     }
     script
@@ -188,7 +188,7 @@ fn keys(users: &[&str]) -> String {
 
 fn leases_and_members(users: &[&str], root: &str) -> String {
     let mut script = String::new();
-    for (number, who) in users.iter().enumerate() {
+    for (number, caller) in users.iter().enumerate() {
         let id = 1000 + number * 10;
         for (offset, key) in ["w1", "b1", "secret"].into_iter().enumerate() {
             let lease = id + 1 + offset;
@@ -200,7 +200,7 @@ fn leases_and_members(users: &[&str], root: &str) -> String {
             format!("lease-grant {} 10000000000", id + 5),
             format!("lease-grant {} 100", id + 1),
         ] {
-            let _ = writeln!(script, "{who}: {command}");
+            let _ = writeln!(script, "{caller}: {command}");
         }
         let leases = [id + 1, id + 2, id + 3, id + 4, 404];
         for lease in leases {
@@ -211,15 +211,15 @@ fn leases_and_members(users: &[&str], root: &str) -> String {
                 format!("put-lease w2 {lease}"),
                 format!("put-lease secret2 {lease}"),
             ] {
-                let _ = writeln!(script, "{who}: {command}");
+                let _ = writeln!(script, "{caller}: {command}");
             }
         }
-        let _ = writeln!(script, "{who}: leases");
+        let _ = writeln!(script, "{caller}: leases");
         for lease in [leases[2], leases[1], leases[0], leases[3], leases[4]] {
-            let _ = writeln!(script, "{who}: lease-revoke {lease}");
+            let _ = writeln!(script, "{caller}: lease-revoke {lease}");
         }
         for command in MEMBERS {
-            let _ = writeln!(script, "{who}: {command}");
+            let _ = writeln!(script, "{caller}: {command}");
         }
     }
     script
@@ -228,7 +228,7 @@ fn leases_and_members(users: &[&str], root: &str) -> String {
 /// Locks and elections under prefixes where alice has full (`b…`), write (`w…`), read (`r…`) or no (`s…`) access.
 fn locks(users: &[&str], root: &str) -> String {
     let mut script = String::new();
-    for (number, who) in users.iter().enumerate() {
+    for (number, caller) in users.iter().enumerate() {
         let id = 2000 + number * 10;
         for (offset, letter) in ["b", "w", "r", "s"].into_iter().enumerate() {
             let lease = id + offset;
@@ -251,8 +251,8 @@ fn locks(users: &[&str], root: &str) -> String {
                 format!("leader {name}election"),
             ] {
                 // A user who may not campaign has no leader to observe here, and would block forever.
-                if !command.starts_with("observe") || *who == root {
-                    let _ = writeln!(script, "{who}: {command}");
+                if !command.starts_with("observe") || *caller == root {
+                    let _ = writeln!(script, "{caller}: {command}");
                 }
             }
         }
@@ -262,7 +262,7 @@ fn locks(users: &[&str], root: &str) -> String {
             let name = format!("{name}{number}other");
             let _ = writeln!(script, "{root}: campaign {name} {}", id + 9);
             for command in ["leader", "observe", "proclaim"] {
-                let _ = writeln!(script, "{who}: {command} {name}");
+                let _ = writeln!(script, "{caller}: {command} {name}");
             }
             let _ = writeln!(script, "{root}: resign {name}");
         }
@@ -273,15 +273,15 @@ fn locks(users: &[&str], root: &str) -> String {
 /// The administrator runs `login` before each command, because auth changes make tokens stale.
 fn administration(users: &[&str], root: &str, login: &str) -> String {
     let mut script = String::new();
-    for who in users {
+    for caller in users {
         for command in ADMINISTRATION {
-            if *who == root {
+            if *caller == root {
                 let _ = writeln!(script, "{login}");
             }
-            let _ = writeln!(script, "{who}: {command}");
+            let _ = writeln!(script, "{caller}: {command}");
         }
-        if *who != root {
-            let _ = writeln!(script, "{who}: disable");
+        if *caller != root {
+            let _ = writeln!(script, "{caller}: disable");
         }
     }
     for command in ["login root wrong", "login nobody pw", "login '' ''"] {
@@ -306,8 +306,8 @@ fn the_matrix_covers_every_rpc() {
         });
         expected.extend(calls);
     }
-    let named: BTreeSet<String> = CALLS.iter().map(|(call, _)| (*call).to_owned()).collect();
-    assert_eq!(named, expected, "RPCs in the matrix (left) and in the API (right)");
+    let covered: BTreeSet<String> = CALLS.iter().map(|(call, _)| (*call).to_owned()).collect();
+    assert_eq!(covered, expected, "RPCs in the matrix (left) and in the API (right)");
     let script = [
         keys(&["root"]),
         leases_and_members(&["root"], "root"),
@@ -317,8 +317,8 @@ fn the_matrix_covers_every_rpc() {
     .concat();
     let commands: BTreeSet<&str> =
         script.lines().filter_map(|line| line.split(' ').nth(1)).collect();
-    for (call, own) in CALLS {
-        assert!(own.iter().any(|one| commands.contains(one)), "{call}");
+    for (call, rpc_commands) in CALLS {
+        assert!(rpc_commands.iter().any(|command| commands.contains(command)), "{call}");
     }
 }
 

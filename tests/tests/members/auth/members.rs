@@ -65,37 +65,37 @@ async fn leadership_transfer_matches_etcd() {
     for cluster in clusters(2, true).await {
         let leader = cluster.leader().await;
         let [on_leader, on_follower, on_learner] =
-            [leader, 1 - leader, 2].map(|at| cluster.members[at].client());
+            [leader, 1 - leader, 2].map(|index| cluster.members[index].client());
         let mut ids = Vec::new();
         for client in [&on_leader, &on_follower, &on_learner] {
             ids.push(client.status().await.unwrap().header.unwrap().member_id);
         }
         let mut responses = Vec::new();
-        let moved = async |client: &metastore_tests::Client, target: u64| {
+        let move_leader = async |client: &metastore_tests::Client, target: u64| {
             let request = pb::MoveLeaderRequest { target_id: target, ..Default::default() };
             let response = client.maintenance.clone().move_leader(request).await;
             response.map(|response| assert_eq!(response.into_inner().header, None))
         };
-        responses.push(describe("to the learner", moved(&on_leader, ids[2]).await));
-        responses.push(describe("to member 0", moved(&on_leader, 0).await));
-        responses.push(describe("to an unknown member", moved(&on_leader, 404).await));
-        responses.push(describe("by the follower", moved(&on_follower, ids[1]).await));
-        responses.push(describe("by the learner", moved(&on_learner, ids[1]).await));
-        responses.push(describe("to itself", moved(&on_leader, ids[0]).await));
-        let promoted = async |client: &metastore_tests::Client, id: u64| {
+        responses.push(describe("to the learner", move_leader(&on_leader, ids[2]).await));
+        responses.push(describe("to member 0", move_leader(&on_leader, 0).await));
+        responses.push(describe("to an unknown member", move_leader(&on_leader, 404).await));
+        responses.push(describe("by the follower", move_leader(&on_follower, ids[1]).await));
+        responses.push(describe("by the learner", move_leader(&on_learner, ids[1]).await));
+        responses.push(describe("to itself", move_leader(&on_leader, ids[0]).await));
+        let promote = async |client: &metastore_tests::Client, id: u64| {
             let request = pb::MemberPromoteRequest { id };
             client.cluster.clone().member_promote(request).await.map(drop)
         };
-        responses.push(describe("promotes a voter", promoted(&on_leader, ids[1]).await));
+        responses.push(describe("promotes a voter", promote(&on_leader, ids[1]).await));
         responses.push(describe(
             "promotes a voter at the follower",
-            promoted(&on_follower, ids[0]).await,
+            promote(&on_follower, ids[0]).await,
         ));
         responses.push(describe(
             "promotes an unknown member at the follower",
-            promoted(&on_follower, 404).await,
+            promote(&on_follower, 404).await,
         ));
-        responses.push(describe("promotes at the learner", promoted(&on_learner, ids[2]).await));
+        responses.push(describe("promotes at the learner", promote(&on_learner, ids[2]).await));
         for (what, client) in
             [("leader", &on_leader), ("follower", &on_follower), ("learner", &on_learner)]
         {
@@ -120,14 +120,14 @@ async fn leadership_transfer_matches_etcd() {
             ));
         }
         let before = on_leader.status().await.unwrap().raft_term;
-        responses.push(describe("to the follower", moved(&on_leader, ids[1]).await));
-        let term = on_follower.status().await.unwrap();
+        responses.push(describe("to the follower", move_leader(&on_leader, ids[1]).await));
+        let status = on_follower.status().await.unwrap();
         responses.push(format!(
             "the follower leads: {}, terms: {}",
-            term.leader == ids[1],
-            term.raft_term - before
+            status.leader == ids[1],
+            status.raft_term - before
         ));
-        responses.push(describe("by the old leader", moved(&on_leader, ids[0]).await));
+        responses.push(describe("by the old leader", move_leader(&on_leader, ids[0]).await));
         transcripts.push(responses);
     }
     assert_eq!(transcripts[1], transcripts[0], "ours (left), etcd's (right)");
@@ -146,7 +146,7 @@ async fn lease_ttl_does_not_leak_a_recently_attached_key() {
     let mut cluster = Cluster::start_with(Binary::MetaStore, 3, &[FAST_BCRYPT]).await;
     let leader = cluster.leader().await;
     let lagging = (leader + 1) % 3;
-    let session = |at: usize| Session::new(&cluster.members[at].endpoint());
+    let session = |index: usize| Session::new(&cluster.members[index].endpoint());
     let (mut root, mut alice) = (session(leader), session(lagging));
     for line in USERS.lines().map(str::trim).filter(|line| !line.is_empty()) {
         root.run(line).await;

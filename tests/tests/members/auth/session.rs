@@ -1,8 +1,8 @@
 //! A small language of one-line requests, and the clients that send them under various identities.
 //!
-//! A line is `who: command arguments`. `who` is the name that `login` saved a token under, or: `none`, `bad`
+//! A line is `caller: command arguments`. `caller` names a token saved by `login`, or is `none`, `bad`
 //! (malformed token), `old` (well-formed but unknown), `bearer-NAME` and `authorization-NAME` (other header formats),
-//! `cn-NAME` (a certificate with this common name) or `cn-NAME/who` (a certificate and a token). `''` is the empty
+//! `cn-NAME` (a certificate with this common name) or `cn-NAME/caller` (a certificate and a token). `''` is the empty
 //! string, and `\0` the zero byte.
 
 use std::collections::HashMap;
@@ -60,16 +60,16 @@ fn words(text: &str) -> Vec<String> {
         .collect()
 }
 
-fn bytes(words: &[String], at: usize) -> Bytes {
-    Bytes::from(words.get(at).cloned().unwrap_or_default())
+fn bytes(words: &[String], index: usize) -> Bytes {
+    Bytes::from(words.get(index).cloned().unwrap_or_default())
 }
 
-fn text(words: &[String], at: usize) -> String {
-    words.get(at).cloned().unwrap_or_default()
+fn text(words: &[String], index: usize) -> String {
+    words.get(index).cloned().unwrap_or_default()
 }
 
-fn number(words: &[String], at: usize) -> i64 {
-    words.get(at).map_or(0, |word| word.parse().unwrap())
+fn number(words: &[String], index: usize) -> i64 {
+    words.get(index).map_or(0, |word| word.parse().unwrap())
 }
 
 fn format_pairs(pairs: &[metastore_proto::EncodedKeyValue]) -> String {
@@ -155,12 +155,12 @@ impl Session {
         }
     }
 
-    fn request<T>(&self, who: &str, message: T) -> Request<T> {
+    fn request<T>(&self, caller: &str, message: T) -> Request<T> {
         let mut request = Request::new(message);
-        let (header, name, prefix) = match who.split_once('-') {
+        let (header, name, prefix) = match caller.split_once('-') {
             Some(("bearer", name)) => ("token", name, "Bearer "),
             Some(("authorization", name)) => ("authorization", name, "Bearer "),
-            _ => ("token", who, ""),
+            _ => ("token", caller, ""),
         };
         let token = match name {
             "none" => return request,
@@ -176,14 +176,14 @@ impl Session {
     /// Opens a watch stream, with a token or (`cn-NAME`) with a certificate.
     pub async fn watch_stream(
         &mut self,
-        who: &str,
+        caller: &str,
         requests: impl futures::Stream<Item = WatchRequest> + Send + 'static,
     ) -> Result<tonic::Streaming<WatchResponse>, Status> {
-        let request = match who.strip_prefix("cn-") {
+        let request = match caller.strip_prefix("cn-") {
             Some(_) => Request::new(requests),
-            None => self.request(who, requests),
+            None => self.request(caller, requests),
         };
-        let client = match who.strip_prefix("cn-") {
+        let client = match caller.strip_prefix("cn-") {
             Some(name) => &mut self.by_certificate.get_mut(name).unwrap().client,
             None => &mut self.client,
         };
@@ -192,27 +192,27 @@ impl Session {
 
     /// Sends the request on `line`, and describes the response in one line.
     pub async fn run(&mut self, line: &str) -> String {
-        let (who, command) = line.split_once(':').unwrap_or_else(|| panic!("{line}"));
-        if let Some(certificate) = who.strip_prefix("cn-") {
-            let (name, who) = certificate.split_once('/').unwrap_or((certificate, "none"));
-            let mut holder = self.by_certificate[name].clone();
-            holder.tokens.clone_from(&self.tokens);
-            return Box::pin(holder.run(&format!("{who}:{command}"))).await;
+        let (caller, command) = line.split_once(':').unwrap_or_else(|| panic!("{line}"));
+        if let Some(certificate) = caller.strip_prefix("cn-") {
+            let (name, caller) = certificate.split_once('/').unwrap_or((certificate, "none"));
+            let mut session = self.by_certificate[name].clone();
+            session.tokens.clone_from(&self.tokens);
+            return Box::pin(session.run(&format!("{caller}:{command}"))).await;
         }
         let words = words(command);
         let (name, words) = words.split_first().unwrap_or_else(|| panic!("{line}"));
         let response = match name.as_str() {
             "login" => self.login(words).await,
             name => {
-                if let Some(response) = self.administration(who, name, words).await {
+                if let Some(response) = self.administration(caller, name, words).await {
                     response
-                } else if let Some(response) = self.keys(who, name, words).await {
+                } else if let Some(response) = self.keys(caller, name, words).await {
                     response
-                } else if let Some(response) = self.leases(who, name, words).await {
+                } else if let Some(response) = self.leases(caller, name, words).await {
                     response
-                } else if let Some(response) = self.members(who, name, words).await {
+                } else if let Some(response) = self.members(caller, name, words).await {
                     response
-                } else if let Some(response) = self.locks(who, name, words).await {
+                } else if let Some(response) = self.locks(caller, name, words).await {
                     response
                 } else {
                     panic!("no such command: {line}")
@@ -239,10 +239,15 @@ impl Session {
         Ok("ok token".to_owned())
     }
 
-    async fn administration(&mut self, who: &str, name: &str, words: &[String]) -> Option<Outcome> {
+    async fn administration(
+        &mut self,
+        caller: &str,
+        name: &str,
+        words: &[String],
+    ) -> Option<Outcome> {
         macro_rules! call {
             ($method:ident, $message:expr) => {{
-                let request = self.request(who, $message);
+                let request = self.request(caller, $message);
                 match self.auth.$method(request).await {
                     Ok(response) => response.into_inner(),
                     Err(status) => return Some(Err(status)),
@@ -353,7 +358,7 @@ impl Session {
         })
     }
 
-    async fn keys(&mut self, who: &str, name: &str, words: &[String]) -> Option<Outcome> {
+    async fn keys(&mut self, caller: &str, name: &str, words: &[String]) -> Option<Outcome> {
         let key = bytes(words, 0);
         let second = bytes(words, 1);
         Some(match name {
@@ -364,9 +369,9 @@ impl Session {
                     serializable: name == "get-serializable",
                     ..RangeRequest::default()
                 };
-                self.get(who, request).await
+                self.get(caller, request).await
             }
-            "stream" => self.stream(who, key, second).await,
+            "stream" => self.stream(caller, key, second).await,
             "put" | "put-previous" | "put-lease" => {
                 let mut request = PutRequest {
                     key,
@@ -377,7 +382,7 @@ impl Session {
                 if name == "put-lease" {
                     request.lease = number(words, 1);
                 }
-                let request = self.request(who, request);
+                let request = self.request(caller, request);
                 match self.client.kv.put(request).await {
                     Ok(_) => Ok("ok".to_owned()),
                     Err(status) => Err(status),
@@ -389,7 +394,7 @@ impl Session {
                     range_end: second,
                     prev_kv: name == "delete-previous",
                 };
-                let request = self.request(who, request);
+                let request = self.request(caller, request);
                 match self.client.kv.delete_range(request).await {
                     Ok(response) => Ok(format!("ok {}", response.get_ref().deleted)),
                     Err(status) => Err(status),
@@ -397,17 +402,17 @@ impl Session {
             }
             "compact" => {
                 let request = CompactionRequest { revision: number(words, 0), physical: false };
-                let request = self.request(who, request);
+                let request = self.request(caller, request);
                 match self.client.kv.compact(request).await {
                     Ok(_) => Ok("ok".to_owned()),
                     Err(status) => Err(status),
                 }
             }
-            "watch" => self.watch(who, key, second, 0).await,
-            "watch-from" => self.watch(who, key, Bytes::new(), number(words, 1)).await,
+            "watch" => self.watch(caller, key, second, 0).await,
+            "watch-from" => self.watch(caller, key, Bytes::new(), number(words, 1)).await,
             name => {
                 let request = transaction(name, key, second)?;
-                let request = self.request(who, request);
+                let request = self.request(caller, request);
                 match self.client.kv.txn(request).await {
                     Ok(response) => Ok(format!("ok {}", response.get_ref().succeeded)),
                     Err(status) => Err(status),
@@ -416,16 +421,16 @@ impl Session {
         })
     }
 
-    async fn get(&mut self, who: &str, request: RangeRequest) -> Outcome {
-        let request = self.request(who, request);
+    async fn get(&mut self, caller: &str, request: RangeRequest) -> Outcome {
+        let request = self.request(caller, request);
         let response = self.client.kv.range(request).await?.into_inner();
         check_header(response.header)?;
         Ok(format!("ok {} {}", format_pairs(&response.kvs), response.count))
     }
 
-    async fn stream(&mut self, who: &str, key: Bytes, range_end: Bytes) -> Outcome {
+    async fn stream(&mut self, caller: &str, key: Bytes, range_end: Bytes) -> Outcome {
         let request = RangeRequest { key, range_end, ..RangeRequest::default() };
-        let request = self.request(who, request);
+        let request = self.request(caller, request);
         let mut responses = self.client.kv.range_stream(request).await?.into_inner();
         let mut all = String::from("ok");
         while let Some(part) = responses.next().await {
@@ -437,7 +442,7 @@ impl Session {
 
     async fn watch(
         &mut self,
-        who: &str,
+        caller: &str,
         key: Bytes,
         range_end: Bytes,
         start_revision: i64,
@@ -452,7 +457,7 @@ impl Session {
         };
         // Keep the stream open after its only request.
         let requests = futures::stream::iter([create]).chain(futures::stream::pending());
-        let request = self.request(who, requests);
+        let request = self.request(caller, requests);
         let mut responses = self.client.watch.watch(request).await?.into_inner();
         let first =
             tokio::time::timeout(metastore_tests::deadline(STREAM_TIMEOUT), responses.next()).await;
@@ -467,19 +472,19 @@ impl Session {
         ))
     }
 
-    async fn leases(&mut self, who: &str, name: &str, words: &[String]) -> Option<Outcome> {
+    async fn leases(&mut self, caller: &str, name: &str, words: &[String]) -> Option<Outcome> {
         let id = number_or_zero(words, 0);
         Some(match name {
             "lease-grant" => {
                 let ttl = number(words, 1);
-                let request = self.request(who, LeaseGrantRequest { ttl, id });
+                let request = self.request(caller, LeaseGrantRequest { ttl, id });
                 match self.client.lease.lease_grant(request).await {
                     Ok(response) => Ok(format!("ok {}", response.get_ref().ttl)),
                     Err(status) => Err(status),
                 }
             }
             "lease-revoke" => {
-                let request = self.request(who, LeaseRevokeRequest { id });
+                let request = self.request(caller, LeaseRevokeRequest { id });
                 match self.client.lease.lease_revoke(request).await {
                     Ok(_) => Ok("ok".to_owned()),
                     Err(status) => Err(status),
@@ -487,7 +492,7 @@ impl Session {
             }
             "lease-ttl" | "lease-ttl-keys" => {
                 let keys = name == "lease-ttl-keys";
-                let request = self.request(who, LeaseTimeToLiveRequest { id, keys });
+                let request = self.request(caller, LeaseTimeToLiveRequest { id, keys });
                 match self.client.lease.lease_time_to_live(request).await {
                     Ok(response) => {
                         let response = response.into_inner();
@@ -499,11 +504,11 @@ impl Session {
             "lease-keep-alive" => {
                 let requests = futures::stream::iter([LeaseKeepAliveRequest { id }])
                     .chain(futures::stream::pending());
-                let request = self.request(who, requests);
+                let request = self.request(caller, requests);
                 self.keep_alive(request).await
             }
             "leases" => {
-                let request = self.request(who, LeaseLeasesRequest {});
+                let request = self.request(caller, LeaseLeasesRequest {});
                 match self.client.lease.lease_leases(request).await {
                     Ok(response) => {
                         let mut ids: Vec<i64> =
@@ -531,10 +536,10 @@ impl Session {
         }
     }
 
-    async fn members(&mut self, who: &str, name: &str, words: &[String]) -> Option<Outcome> {
+    async fn members(&mut self, caller: &str, name: &str, words: &[String]) -> Option<Outcome> {
         macro_rules! call {
             ($service:ident . $method:ident, $message:expr) => {{
-                let request = self.request(who, $message);
+                let request = self.request(caller, $message);
                 match self.client.$service.$method(request).await {
                     Ok(_) => Ok("ok".to_owned()),
                     Err(status) => Err(status),
@@ -573,7 +578,7 @@ impl Session {
             }
             "defragment" => call!(maintenance.defragment, DefragmentRequest::default()),
             "snapshot" => {
-                let request = self.request(who, SnapshotRequest {});
+                let request = self.request(caller, SnapshotRequest {});
                 match self.client.maintenance.snapshot(request).await {
                     Ok(response) => match response.into_inner().next().await {
                         Some(Err(status)) => Err(status),
@@ -594,10 +599,10 @@ impl Session {
 impl Session {
     /// `lock NAME LEASE`, `unlock KEY`, `campaign NAME LEASE`, `proclaim NAME`, `leader NAME`,
     /// `observe NAME`, `resign NAME`, `health`. A session that has not won the election uses a made-up leader key.
-    async fn locks(&mut self, who: &str, name: &str, words: &[String]) -> Option<Outcome> {
+    async fn locks(&mut self, caller: &str, name: &str, words: &[String]) -> Option<Outcome> {
         macro_rules! call {
             ($client:ident . $method:ident, $message:expr) => {{
-                let request = self.request(who, $message);
+                let request = self.request(caller, $message);
                 let call = self.$client.$method(request);
                 match tokio::time::timeout(metastore_tests::deadline(STREAM_TIMEOUT), call).await {
                     Ok(Ok(response)) => response.into_inner(),
@@ -615,8 +620,8 @@ impl Session {
             rev: 1,
             lease: 0x404,
         }));
-        let ok = |key: &[u8], given: bool| {
-            if given {
+        let ok = |key: &[u8], has_explicit_lease: bool| {
+            if has_explicit_lease {
                 format!("ok {}", key.escape_ascii())
             } else {
                 // The server chose the lease.
@@ -667,26 +672,26 @@ impl Session {
                 call!(election.resign, ResignRequest { leader });
                 "ok".to_owned()
             }
-            "health" => return Some(self.health(who).await),
+            "health" => return Some(self.health(caller).await),
             _ => return None,
         }))
     }
 
     /// Calls the gRPC health service. Its response is decoded as a `LeaseStatus`, which also starts with a number.
-    async fn health(&self, who: &str) -> Outcome {
+    async fn health(&self, caller: &str) -> Outcome {
         let mut grpc = tonic::client::Grpc::new(self.client.channel.clone());
         grpc.ready().await.map_err(|error| Status::unknown(error.to_string()))?;
         let codec =
             metastore_proto::codec::SmallBufferCodec::<AuthStatusRequest, LeaseStatus>::default();
         let path = "/grpc.health.v1.Health/Check".parse().unwrap();
-        let request = self.request(who, AuthStatusRequest {});
+        let request = self.request(caller, AuthStatusRequest {});
         let response: tonic::Response<LeaseStatus> = grpc.unary(request, path, codec).await?;
         Ok(format!("ok {}", response.get_ref().id))
     }
 }
 
-fn number_or_zero(words: &[String], at: usize) -> i64 {
-    words.get(at).and_then(|word| word.parse().ok()).unwrap_or_default()
+fn number_or_zero(words: &[String], index: usize) -> i64 {
+    words.get(index).and_then(|word| word.parse().ok()).unwrap_or_default()
 }
 
 fn transaction(name: &str, key: Bytes, second: Bytes) -> Option<TxnRequest> {

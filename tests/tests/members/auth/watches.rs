@@ -12,7 +12,6 @@ use tokio::sync::mpsc;
 use super::session::Session;
 use super::{Stores, TIMEOUT, USERS, deadline, write_key};
 
-/// One watch stream.
 struct Stream {
     requests: mpsc::Sender<WatchRequest>,
     responses: tonic::Streaming<WatchResponse>,
@@ -28,11 +27,11 @@ fn create_request(key: &'static str) -> WatchRequest {
 
 impl Stream {
     /// Opens the stream together with its first watch, because etcd sends nothing before that.
-    async fn open(session: &mut Session, who: &str, key: &'static str) -> Self {
+    async fn open(session: &mut Session, caller: &str, key: &'static str) -> Self {
         let (requests, receiver) = mpsc::channel(8);
         requests.send(create_request(key)).await.unwrap();
         let receiver = tokio_stream::wrappers::ReceiverStream::new(receiver);
-        let responses = session.watch_stream(who, receiver).await.unwrap();
+        let responses = session.watch_stream(caller, receiver).await.unwrap();
         Self { requests, responses }
     }
 
@@ -63,8 +62,8 @@ impl Stream {
 }
 
 /// Records a stream that watches `r1` while the script runs. A line is `create KEY`, `next` or a session command.
-async fn transcript(session: &mut Session, who: &str, script: &str) -> Vec<String> {
-    let mut stream = Stream::open(session, who, "r1").await;
+async fn transcript(session: &mut Session, caller: &str, script: &str) -> Vec<String> {
+    let mut stream = Stream::open(session, caller, "r1").await;
     let mut transcript = vec![stream.next().await];
     for line in script.lines().map(str::trim).filter(|line| !line.is_empty()) {
         let response = match line {
@@ -84,13 +83,13 @@ async fn transcript(session: &mut Session, who: &str, script: &str) -> Vec<Strin
     transcript
 }
 
-async fn compare(stores: &mut Stores, who: &str, script: &str) -> Vec<String> {
-    let mut all = Vec::new();
+async fn compare(stores: &mut Stores, caller: &str, script: &str) -> Vec<String> {
+    let mut transcripts = Vec::new();
     for session in &mut stores.sessions {
-        all.push(transcript(session, who, script).await);
+        transcripts.push(transcript(session, caller, script).await);
     }
-    assert_eq!(all[1], all[0], "ours (left), etcd's (right)");
-    all.swap_remove(1)
+    assert_eq!(transcripts[1], transcripts[0], "ours (left), etcd's (right)");
+    transcripts.swap_remove(1)
 }
 
 /// Permissions are checked only when a watch is created.
@@ -172,7 +171,7 @@ async fn a_certificate_watch_survives_revoked_permissions() {
 async fn a_watch_survives_token_expiry() {
     let mut stores = Stores::start(&["--auth-token-ttl=4"]).await;
     stores.run(USERS).await;
-    let mut all = Vec::new();
+    let mut transcripts = Vec::new();
     for session in &mut stores.sessions {
         session.run("none: login alice alicepw").await;
         let mut stream = Stream::open(session, "alice", "r1").await;
@@ -185,8 +184,8 @@ async fn a_watch_survives_token_expiry() {
         transcript.push(stream.next().await);
         stream.create("b1").await;
         transcript.push(stream.next().await);
-        all.push(transcript);
+        transcripts.push(transcript);
     }
-    assert_eq!(all[1], all[0], "ours (left), etcd's (right)");
-    assert!(all[1][3].contains("invalid auth token"), "{all:?}");
+    assert_eq!(transcripts[1], transcripts[0], "ours (left), etcd's (right)");
+    assert!(transcripts[1][3].contains("invalid auth token"), "{transcripts:?}");
 }

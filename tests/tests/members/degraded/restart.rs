@@ -55,7 +55,7 @@ async fn put(endpoint: String, stop: Arc<AtomicBool>) -> (usize, Vec<Status>) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rolling_restart_drops_no_requests() {
     const CLIENTS: usize = 8;
-    const TIME: Duration = Duration::from_secs(1);
+    const RESTART_INTERVAL: Duration = Duration::from_secs(1);
     const STOP_MAX: Duration = Duration::from_secs(3);
     within(async {
         let mut cluster = Cluster::start_with_options(options(), 3).await;
@@ -69,7 +69,7 @@ async fn a_rolling_restart_drops_no_requests() {
         }
         let mut longest = Duration::ZERO;
         for index in 0..3 {
-            tokio::time::sleep(TIME).await;
+            tokio::time::sleep(RESTART_INTERVAL).await;
             let started = Instant::now();
             cluster.members[index].terminate().await;
             longest = longest.max(started.elapsed());
@@ -82,8 +82,8 @@ async fn a_rolling_restart_drops_no_requests() {
             succeeded += count;
             unknown.extend(statuses);
         }
-        let figure = format!("{} of {}", unknown.len(), succeeded + unknown.len());
-        report("rolling restart, puts with an unknown outcome", figure);
+        let ratio = format!("{} of {}", unknown.len(), succeeded + unknown.len());
+        report("rolling restart, puts with an unknown outcome", ratio);
         report("rolling restart, longest stop", milliseconds(longest));
         // With etcd, some puts time out on a leader change, and shutdown waits 7 s for open watches.
         if subject() == Binary::MetaStore {

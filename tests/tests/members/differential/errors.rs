@@ -99,7 +99,7 @@ fn alarm(action: pb::alarm_request::AlarmAction, alarm: pb::AlarmType) -> pb::Al
     pb::AlarmRequest { action: action.into(), member_id: 0, alarm: alarm.into() }
 }
 
-fn with<T>(message: T, name: &'static str, value: AsciiMetadataValue) -> Request<T> {
+fn with_metadata<T>(message: T, name: &'static str, value: AsciiMetadataValue) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert(name, value);
     request
@@ -121,7 +121,7 @@ async fn raise_kv_errors(client: &Client, raised: &mut RaisedErrors) {
     let version = AsciiMetadataValue::try_from(&b"\xff"[..]).unwrap();
     raised.expect(
         E::InvalidClientAPIVersion,
-        kv.range(with(range("k"), "client-api-version", version)).await,
+        kv.range(with_metadata(range("k"), "client-api-version", version)).await,
     );
     let large = pb::PutRequest { value: vec![0; 1_600_000].into(), ..put("k") };
     raised.expect(E::RequestTooLarge, kv.put(large).await);
@@ -276,12 +276,14 @@ async fn raise_auth_errors(client: &Client, raised: &mut RaisedErrors) {
     raised.expect(E::AuthFailed, auth.token("u", "wrong").await);
     let mut kv = client.kv.clone();
     let user = auth.token("u", "p").await.unwrap();
-    raised.expect(E::PermissionDenied, kv.range(with(range("k"), "token", user)).await);
+    raised.expect(E::PermissionDenied, kv.range(with_metadata(range("k"), "token", user)).await);
     let nonsense = AsciiMetadataValue::from_static("nonsense");
-    raised.expect(E::InvalidAuthToken, kv.range(with(range("k"), "token", nonsense)).await);
+    raised
+        .expect(E::InvalidAuthToken, kv.range(with_metadata(range("k"), "token", nonsense)).await);
     let root = auth.token("root", "p").await.unwrap();
     let delete = pb::AuthUserDeleteRequest { name: "root".to_owned() };
-    raised.expect(E::InvalidAuthMgmt, auth.0.user_delete(with(delete, "token", root)).await);
+    raised
+        .expect(E::InvalidAuthMgmt, auth.0.user_delete(with_metadata(delete, "token", root)).await);
 }
 
 async fn raise_follower_errors(binary: Binary, raised: &mut RaisedErrors) {
@@ -298,7 +300,7 @@ async fn raise_follower_errors(binary: Binary, raised: &mut RaisedErrors) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn every_error_code_and_text_matches_etcd() {
-    let mut counts = Vec::new();
+    let mut raised_texts = Vec::new();
     for binary in [Binary::Etcd, binaries::subject()] {
         let mut raised = RaisedErrors { binary, texts: BTreeSet::new() };
         let start = || MemberBuilder::new(binary).flag("--bcrypt-cost=4").start();
@@ -318,14 +320,14 @@ async fn every_error_code_and_text_matches_etcd() {
         let url = member.builder().peer_url();
         raise_member_errors(&member.client(), &url, &mut raised).await;
         raise_follower_errors(binary, &mut raised).await;
-        counts.push(raised.texts);
+        raised_texts.push(raised.texts);
     }
-    assert_eq!(counts[0], counts[1]);
+    assert_eq!(raised_texts[0], raised_texts[1]);
 
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/members");
     for error in E::ALL {
         let elsewhere = RAISED_ELSEWHERE.iter().find(|(other, _, _)| other == error);
-        let known = match (counts[1].contains(error.text()), elsewhere) {
+        let known = match (raised_texts[1].contains(error.text()), elsewhere) {
             (true, None) => true,
             (false, Some((_, file, text))) => {
                 let test = std::fs::read_to_string(dir.join(file)).unwrap();

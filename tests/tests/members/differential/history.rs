@@ -62,11 +62,11 @@ async fn watch_catch_up_batch_sizes_match_etcd() {
             // Write more than a megabyte, then more than 1000 revisions of one prefix interleaved with another.
             put_all(&client, (0..1500).map(|key| format!("a{key}")), 2000).await;
             let middle = client.put("middle", "x").await.unwrap();
-            let rare = (0..3600).map(|key| match key % 3 {
+            let interleaved = (0..3600).map(|key| match key % 3 {
                 0 => format!("b{key}"),
                 _ => format!("c{key}"),
             });
-            put_all(&client, rare, 10).await;
+            put_all(&client, interleaved, 10).await;
             transcripts.push([
                 batch_sizes(&client, "a", 1, 1500).await,
                 batch_sizes(&client, "a", 700, 1500 - 698).await,

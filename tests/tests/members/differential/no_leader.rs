@@ -175,7 +175,7 @@ async fn call_everything(client: &Client) -> BTreeMap<&'static str, String> {
             ),
         ),
         (
-            "downgrade check",
+            "downgrade validate",
             rpc!(
                 maintenance.downgrade(pb::DowngradeRequest { action: 0, version: "3.6.0".into() })
             ),
@@ -187,7 +187,7 @@ async fn call_everything(client: &Client) -> BTreeMap<&'static str, String> {
             ),
         ),
         (
-            "downgrade end",
+            "downgrade cancel",
             rpc!(maintenance.downgrade(pb::DowngradeRequest { action: 2, version: String::new() })),
         ),
         ("lock", rpc!(locks.lock(LockRequest { name: "l".into(), lease: 0 }))),
@@ -289,8 +289,7 @@ async fn call_everything(client: &Client) -> BTreeMap<&'static str, String> {
 /// Adds the `hasleader` metadata to a request.
 fn require_leader<T>(message: T) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
-    let yes = "true".parse().unwrap();
-    request.metadata_mut().insert("hasleader", yes);
+    request.metadata_mut().insert("hasleader", "true".parse().unwrap());
     request
 }
 
@@ -342,19 +341,23 @@ async fn errors_without_a_leader_match_etcd() {
         let results = join_all(binaries.map(|binary| async move {
             let cluster = cluster_without_quorum(binary).await;
             let address = cluster.members[0].address();
-            let of = async |name: &str| counter(&address, name).await;
+            let read_counter = async |name: &str| counter(&address, name).await;
             let (failed, slow, proposals) = (
                 "etcd_server_read_indexes_failed_total",
                 "etcd_server_slow_read_indexes_total",
                 "etcd_server_proposals_failed_total",
             );
-            let before = [of(failed).await, of(slow).await, of(proposals).await];
+            let before = [
+                read_counter(failed).await,
+                read_counter(slow).await,
+                read_counter(proposals).await,
+            ];
             let responses = call_everything(&cluster.members[0].client()).await;
-            let failed_proposals = of(proposals).await - before[2];
+            let failed_proposals = read_counter(proposals).await - before[2];
             let gateway = call_gateway(&address).await;
-            let failed = of(failed).await - before[0];
+            let failed = read_counter(failed).await - before[0];
             // The exact count depends on when the reads arrived.
-            let slow = of(slow).await > before[1];
+            let slow = read_counter(slow).await > before[1];
             (responses, failed_proposals, gateway, failed, slow)
         }))
         .await;

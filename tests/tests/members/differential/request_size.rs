@@ -18,7 +18,7 @@ fn put(request: pb::PutRequest) -> pb::RequestOp {
 }
 
 /// A transaction with a single put is sent as a plain Put.
-const FORMS: &[(&str, BuildRequest)] = &[
+const REQUEST_BUILDERS: &[(&str, BuildRequest)] = &[
     ("put", |size| {
         single(pb::PutRequest {
             key: "a".into(),
@@ -74,11 +74,11 @@ async fn send(client: &Client, mut request: pb::TxnRequest) -> Result<(), Status
 }
 
 /// Bisects for the largest size that does not fail with `request is too large`.
-async fn largest(client: &Client, form: BuildRequest) -> usize {
+async fn largest(client: &Client, build: BuildRequest) -> usize {
     let (mut passes, mut fails) = (BYTES_MAX - 200, BYTES_MAX);
     while fails - passes > 1 {
         let size = usize::midpoint(passes, fails);
-        match send(client, form(size)).await {
+        match send(client, build(size)).await {
             Err(status) if status.message() == "etcdserver: request is too large" => {
                 assert_eq!(status.code(), Code::InvalidArgument);
                 fails = size;
@@ -103,11 +103,11 @@ async fn the_maximum_request_size_matches_etcd() {
             client.lease.clone().lease_grant(grant).await.unwrap();
             // etcd's request IDs start with two bytes of the member ID, so their varint length varies by one byte.
             let id = client.status().await.unwrap().header.unwrap().member_id;
-            let begin = (id & 0xffff) << 48 | 1 << 47;
-            let id_bytes = (64 - begin.leading_zeros() as usize).div_ceil(7);
+            let request_id = (id & 0xffff) << 48 | 1 << 47;
+            let id_bytes = (64 - request_id.leading_zeros() as usize).div_ceil(7);
             let mut sizes = Vec::new();
-            for (name, form) in FORMS {
-                sizes.push((*name, largest(&client, *form).await + id_bytes));
+            for (name, build) in REQUEST_BUILDERS {
+                sizes.push((*name, largest(&client, *build).await + id_bytes));
             }
             found.push(sizes);
         }

@@ -65,17 +65,17 @@ impl Fixtures {
         }
         for round in 1..=2 {
             // The first archiver merges its files, and the second one does not.
-            let join_interval = if round == 1 { "1s" } else { "1h" };
-            let archiver = has_backups.then(|| self.archiver(&member, join_interval));
+            let merge_interval = if round == 1 { "1s" } else { "1h" };
+            let archiver = has_backups.then(|| self.archiver(&member, merge_interval));
             self.wait_archived(&member, has_backups).await;
             let revision = self.change(&member, round);
             self.wait_archived(&member, has_backups).await;
             self.metastorectl(&member, &format!("compaction {revision}"));
             if round == 1 {
-                eventually("there is a log snapshot and a joined file", STEP_TIMEOUT, || async {
-                    let is_joined = !has_backups || self.path("history/000001/hours").exists();
+                eventually("there is a Raft snapshot and a merged file", STEP_TIMEOUT, || async {
+                    let is_merged = !has_backups || self.path("history/000001/hours").exists();
                     let snapshots = member.metric("metastore_snapshots_built_total");
-                    (is_joined && snapshots > 1.0).then_some(()).ok_or(format!("{snapshots}"))
+                    (is_merged && snapshots > 1.0).then_some(()).ok_or(format!("{snapshots}"))
                 })
                 .await;
                 drop(archiver);
@@ -84,9 +84,12 @@ impl Fixtures {
                 member.restart().await;
             }
         }
-        self.expect(engine, &json!({"data": self.data(&member), "members": self.members(&member)}));
+        self.write_expected(
+            engine,
+            &json!({"data": self.data(&member), "members": self.members(&member)}),
+        );
         if has_backups {
-            self.expect("history", &self.archived_changes());
+            self.write_expected("history", &self.archived_changes());
             self.metastorectl(&member, "snapshot save snapshot.db");
         }
         member.kill();
@@ -150,10 +153,10 @@ impl Fixtures {
         revision
     }
 
-    fn archiver(&self, member: &Member, join_interval: &str) -> Archiver {
+    fn archiver(&self, member: &Member, merge_interval: &str) -> Archiver {
         let mut command = self.command(&format!(
             "metastore-history archive --endpoints={} {ROOT} --to=history --age-key-file=age.key --spool-dir=spool \
-             --interval=100ms --merge-interval={join_interval}",
+             --interval=100ms --merge-interval={merge_interval}",
             member.endpoint()
         ));
         Archiver(command.spawn().unwrap())
@@ -174,7 +177,7 @@ impl Fixtures {
         .await;
     }
 
-    fn expect(&self, name: &str, value: &Value) {
+    fn write_expected(&self, name: &str, value: &Value) {
         fs::write(self.path(&format!("expected/{name}.json")), format!("{value:#}\n")).unwrap();
     }
 }

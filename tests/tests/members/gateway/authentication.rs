@@ -114,7 +114,7 @@ async fn login(member: &Member, name: &str) -> String {
 /// Returns the header for each identity: a bare token, a bearer token, a token as gRPC metadata, and invalid ones.
 async fn identity_headers(member: &Member) -> Vec<(String, Option<(&'static str, String)>)> {
     let mut identities: Vec<(String, Option<(&'static str, String)>)> =
-        vec![("nobody".to_owned(), None)];
+        vec![("anonymous".to_owned(), None)];
     for name in ["root", "alice", "bob"] {
         let token = login(member, name).await;
         identities.push((name.to_owned(), Some(("Authorization", token.clone()))));
@@ -212,7 +212,7 @@ async fn the_http_api_authorizes_requests() {
             ("GET", "/history.json?key=secret", [401, 401, 403, 403, 503]),
             ("GET", "/openapi.json", [200, 200, 200, 200, 200]),
         ];
-        let mut wrong = String::new();
+        let mut mismatches = String::new();
         for (method, target, expected) in table {
             let tokens =
                 [None, Some("abcdefghijklmnop.1"), Some(bob.as_str()), Some(&alice), Some(&root)];
@@ -228,7 +228,7 @@ async fn the_http_api_authorizes_requests() {
                 };
                 let response = request.send(&address).await;
                 if response.status != expected[position] {
-                    wrong.push_str(&format!(
+                    mismatches.push_str(&format!(
                         "{method} {target} as identity {position}: {} instead of {}: {}\n",
                         response.status,
                         expected[position],
@@ -240,7 +240,7 @@ async fn the_http_api_authorizes_requests() {
                 }
             }
         }
-        assert!(wrong.is_empty(), "{wrong}");
+        assert!(mismatches.is_empty(), "{mismatches}");
         // Event streams are authorized before they start.
         for (token, target, expected) in [
             (None, "/kv?prefix=r", 401),

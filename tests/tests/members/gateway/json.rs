@@ -36,9 +36,6 @@ const VARYING_FIELDS: [&str; 14] = [
     "storageVersion",
 ];
 
-/// MetaStore's error texts for unimplemented features.
-const UNIMPLEMENTED: [&str; 2] = ["is not implemented by MetaStore yet", "unknown service"];
-
 /// The prefixes of JSON parse errors, in etcd and in MetaStore.
 const PARSE_ERRORS: [&str; 4] =
     ["proto:", "invalid character ", "unexpected EOF", "malformed JSON: "];
@@ -99,11 +96,11 @@ pub fn describe_response(response: &HttpResponse, address: &str) -> String {
             head.push_str(&format!(" {name}={value}"));
         }
     }
-    format!("{head}\n{}", normalize(&shown_text(response), address))
+    format!("{head}\n{}", normalize(&masked_body(response), address))
 }
 
 /// Returns the response body. Masks the page for disallowed hosts, whose wording is our own.
-pub fn shown_text(response: &HttpResponse) -> String {
+pub fn masked_body(response: &HttpResponse) -> String {
     match response.status {
         421 => "(the page for unknown hosts)".to_owned(),
         _ => response.text(),
@@ -139,14 +136,10 @@ pub async fn compare(etcd: &Member, ours: &Member, requests: &[HttpRequest]) {
     let (etcd, ours) = (Store::new(etcd), Store::new(ours));
     let mut differences = String::new();
     for request in requests {
-        let (theirs, mine) = tokio::join!(etcd.send(request), ours.send(request));
-        if UNIMPLEMENTED.iter().any(|text| mine.contains(text)) {
-            eprintln!("skipped, not implemented in MetaStore: {}", request.target);
-            continue;
-        }
-        if theirs != mine {
+        let (expected, actual) = tokio::join!(etcd.send(request), ours.send(request));
+        if expected != actual {
             differences.push_str(&format!(
-                "\n== {} {} {:?} {}\netcd: {theirs}\nours: {mine}\n",
+                "\n== {} {} {:?} {}\netcd: {expected}\nours: {actual}\n",
                 request.method,
                 request.target,
                 request.headers,
@@ -180,7 +173,7 @@ const UNARY: &[(&str, &str)] = &[
     ("kv/range", r#"{"key":"YQ==","revision":"2","serializable":true}"#),
     ("kv/range", r#"{"key":"YQ==","revision":100}"#),
     ("kv/range", r#"{"key":"YQ==","sort_order":9}"#),
-    ("kv/range", r#"{"key":"YQ==","sort_order":"NOBODY"}"#),
+    ("kv/range", r#"{"key":"YQ==","sort_order":"UNKNOWN"}"#),
     ("kv/range", ""),
     ("kv/range", "{}"),
     ("kv/range", "null"),
@@ -413,15 +406,15 @@ async fn stream_transcript(member: &Member) -> Vec<String> {
     post("/v3/kv/compaction", r#"{"revision":4}"#).send(&member.address()).await;
     transcript.extend(stream_lines(member, post("/v3/watch", compacted), 2, async || {}).await);
     // Observe an election.
-    let seat = r#"{"name":"c2VhdA=="}"#;
+    let election = r#"{"name":"c2VhdA=="}"#;
     post("/v3/lease/grant", r#"{"TTL":60,"ID":255}"#).send(&member.address()).await;
     let campaign = r#"{"name":"c2VhdA==","lease":"255","value":"PDE+"}"#;
     post("/v3/election/campaign", campaign).send(&member.address()).await;
     transcript
-        .extend(stream_lines(member, post("/v3/election/observe", seat), 1, async || {}).await);
+        .extend(stream_lines(member, post("/v3/election/observe", election), 1, async || {}).await);
     // A stream that fails before its first response.
-    let no_token = post("/v3/election/observe", "{\"name\":1}");
-    transcript.extend(stream_lines(member, no_token, 1, async || {}).await);
+    let malformed = post("/v3/election/observe", "{\"name\":1}");
+    transcript.extend(stream_lines(member, malformed, 1, async || {}).await);
     transcript
 }
 

@@ -53,9 +53,9 @@ async fn non_canonical_paths_match_etcd_after_redirects() {
         let [etcd, ours] = start_both(&[]).await;
         super::json::wait_for_versions([&etcd, &ours]).await;
         for path in PATHS {
-            let mine = HttpRequest::new("GET", path).send(&ours.address()).await;
-            let mine = describe_response(&mine, &ours.address());
-            assert_eq!(mine, get_following_redirects(&etcd, path).await, "{path}");
+            let actual = HttpRequest::new("GET", path).send(&ours.address()).await;
+            let actual = describe_response(&actual, &ours.address());
+            assert_eq!(actual, get_following_redirects(&etcd, path).await, "{path}");
         }
     })
     .await;

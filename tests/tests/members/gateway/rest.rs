@@ -41,7 +41,7 @@ impl Api {
     }
 }
 
-fn tag(response: &HttpResponse) -> String {
+fn etag(response: &HttpResponse) -> String {
     response.header("etag").expect("an entity tag").to_owned()
 }
 
@@ -62,19 +62,19 @@ async fn a_key_is_a_resource_of_raw_bytes() {
         let created = api.put("/kv/a/b%20c%ff", value, &[]).await;
         assert_eq!(created.status, 201, "{}", created.text());
         assert_eq!(created.header("location"), Some("/kv/a/b%20c%FF"));
-        assert_eq!(tag(&created), "\"2\"");
+        assert_eq!(etag(&created), "\"2\"");
         let found = api.get("/kv/a/b%20c%ff").await;
         assert_eq!((found.status, &found.body[..]), (200, &value[..]));
-        assert_eq!(tag(&found), "\"2\"");
+        assert_eq!(etag(&found), "\"2\"");
         assert_eq!(found.header("content-type"), Some("application/octet-stream"));
         assert_eq!(found.header("metastore-version"), Some("1"));
         let changed = api.put("/kv/a/b%20c%ff", b"", &[]).await;
-        assert_eq!((changed.status, tag(&changed)), (204, "\"3\"".into()));
+        assert_eq!((changed.status, etag(&changed)), (204, "\"3\"".into()));
         let old = api.get("/kv/a/b%20c%ff?revision=2").await;
         assert_eq!(&old.body[..], &value[..]);
         let head = HttpRequest::new("HEAD", "/kv/a/b%20c%ff");
         let head = api.send(head).await;
-        assert_eq!((head.status, tag(&head)), (200, "\"3\"".into()));
+        assert_eq!((head.status, etag(&head)), (200, "\"3\"".into()));
         // gRPC clients see the same key.
         let (pair, _) = api.member.client().get(&b"a/b c\xff"[..]).await.unwrap();
         assert_eq!(pair.unwrap().version, 2);
@@ -91,28 +91,29 @@ async fn conditional_requests_compare_revisions() {
         let api = Api::start().await;
         let rejected = api.put("/kv/k", b"x", &[("If-Match", "*")]).await;
         problem(&rejected, 412);
-        assert_eq!(tag(&rejected), "\"0\"");
+        assert_eq!(etag(&rejected), "\"0\"");
         let created = api.put("/kv/k", b"1", &[("If-None-Match", "*")]).await;
         assert_eq!(created.status, 201, "{}", created.text());
         let rejected = api.put("/kv/k", b"x", &[("If-None-Match", "*")]).await;
         problem(&rejected, 412);
-        assert_eq!(tag(&rejected), tag(&created));
-        let changed = api.put("/kv/k", b"2", &[("If-Match", &tag(&created))]).await;
+        assert_eq!(etag(&rejected), etag(&created));
+        let changed = api.put("/kv/k", b"2", &[("If-Match", &etag(&created))]).await;
         assert_eq!(changed.status, 204, "{}", changed.text());
-        problem(&api.put("/kv/k", b"x", &[("If-Match", &tag(&created))]).await, 412);
+        problem(&api.put("/kv/k", b"x", &[("If-Match", &etag(&created))]).await, 412);
         // Any one of several tags may match.
-        let several = format!("\"1\", {}", tag(&changed));
+        let several = format!("\"1\", {}", etag(&changed));
         let changed = api.put("/kv/k", b"3", &[("If-Match", &several)]).await;
         assert_eq!(changed.status, 204, "{}", changed.text());
-        problem(&api.put("/kv/k", b"x", &[("If-None-Match", &tag(&changed))]).await, 412);
+        problem(&api.put("/kv/k", b"x", &[("If-None-Match", &etag(&changed))]).await, 412);
         problem(&api.put("/kv/k", b"x", &[("If-Match", "2")]).await, 400);
-        let known = HttpRequest::new("GET", "/kv/k").header("If-None-Match", &tag(&changed));
-        let known = api.send(known).await;
-        assert_eq!((known.status, known.body.len()), (304, 0));
-        let rejected = HttpRequest::new("GET", "/kv/k").header("If-Match", &tag(&created));
+        let not_modified =
+            HttpRequest::new("GET", "/kv/k").header("If-None-Match", &etag(&changed));
+        let not_modified = api.send(not_modified).await;
+        assert_eq!((not_modified.status, not_modified.body.len()), (304, 0));
+        let rejected = HttpRequest::new("GET", "/kv/k").header("If-Match", &etag(&created));
         problem(&api.send(rejected).await, 412);
-        problem(&api.delete("/kv/k", &[("If-Match", &tag(&created))]).await, 412);
-        let deleted = api.delete("/kv/k", &[("If-Match", &tag(&changed))]).await;
+        problem(&api.delete("/kv/k", &[("If-Match", &etag(&created))]).await, 412);
+        let deleted = api.delete("/kv/k", &[("If-Match", &etag(&changed))]).await;
         assert_eq!(deleted.status, 204, "{}", deleted.text());
         // The tag "0" means that the key must not exist.
         let created = api.put("/kv/k", b"4", &[("If-Match", "\"0\"")]).await;
@@ -166,30 +167,30 @@ async fn a_long_poll_returns_on_a_change() {
         let api = Api::start().await;
         let address = api.member.address();
         let created = api.put("/kv/k", b"1", &[]).await;
-        let poll = |target: &str, tag: &str| {
-            let request = HttpRequest::new("GET", target).header("If-None-Match", tag);
+        let poll = |target: &str, etag: &str| {
+            let request = HttpRequest::new("GET", target).header("If-None-Match", etag);
             let address = address.clone();
             tokio::spawn(async move { request.send(&address).await })
         };
-        let waiting = poll("/kv/k?wait=15", &tag(&created));
+        let waiting = poll("/kv/k?wait=15", &etag(&created));
         let absent = poll("/kv/new?wait=15", "\"0\"");
         tokio::time::sleep(Duration::from_millis(200)).await;
         assert!(!waiting.is_finished() && !absent.is_finished());
         let changed = api.put("/kv/k", b"2", &[]).await;
-        let seen = waiting.await.unwrap();
-        assert_eq!((seen.status, &seen.body[..]), (200, &b"2"[..]));
+        let polled = waiting.await.unwrap();
+        assert_eq!((polled.status, &polled.body[..]), (200, &b"2"[..]));
         api.put("/kv/new", b"born", &[]).await;
         assert_eq!(absent.await.unwrap().text(), "born");
-        let waiting = poll("/kv/k?wait=15", &tag(&changed));
+        let waiting = poll("/kv/k?wait=15", &etag(&changed));
         api.delete("/kv/k", &[]).await;
         problem(&waiting.await.unwrap(), 404);
         // Without a change, the poll times out.
-        let quiet = HttpRequest::new("GET", "/kv/new")
-            .header("If-None-Match", &tag(&api.get("/kv/new").await))
+        let timed_out = HttpRequest::new("GET", "/kv/new")
+            .header("If-None-Match", &etag(&api.get("/kv/new").await))
             .header("Prefer", "wait=1");
-        let quiet = api.send(quiet).await;
-        assert_eq!(quiet.status, 304);
-        assert_eq!(quiet.header("preference-applied"), Some("wait=1"));
+        let timed_out = api.send(timed_out).await;
+        assert_eq!(timed_out.status, 304);
+        assert_eq!(timed_out.header("preference-applied"), Some("wait=1"));
         // If the client's tag is already stale, the poll returns immediately.
         assert_eq!(poll("/kv/new?wait=15", "\"1\"").await.unwrap().status, 200);
     })
@@ -283,11 +284,11 @@ async fn a_key_with_a_ttl_expires() {
         let lease = api.get(&address).await.json();
         assert_eq!(lease["granted_ttl"], 60);
         assert_eq!(lease["keys"][0], "a%20b");
-        let keep = HttpRequest::new("POST", &format!("{address}/keepalive"));
-        assert_eq!(api.send(keep.clone()).await.json()["ttl"], 60);
+        let keep_alive = HttpRequest::new("POST", &format!("{address}/keepalive"));
+        assert_eq!(api.send(keep_alive.clone()).await.json()["ttl"], 60);
         assert_eq!(api.delete(&address, &[]).await.status, 204);
         assert_eq!(api.get("/kv/a%20b").await.status, 404);
-        problem(&api.send(keep).await, 404);
+        problem(&api.send(keep_alive).await, 404);
         problem(&api.delete(&address, &[]).await, 404);
         problem(&api.put("/kv/k?lease=12345", b"", &[]).await, 404);
         problem(&api.put("/kv/k?lease=1&ttl=2", b"", &[]).await, 400);

@@ -95,10 +95,13 @@ async fn compacted_keys_are_restored_from_an_encrypted_archive() {
             .await;
             assert_eq!(revision, line["revision"]);
         }
-        assert_has(&setup.exported("2001-01-01T00:00:00Z").unwrap_err(), "older than the archive");
-        assert_has(&setup.exported("1d12h").unwrap_err(), "older than the archive");
-        assert_has(&setup.exported("2101-01-01T00:00:00Z").unwrap_err(), "not archived yet");
-        assert_has(
+        assert_contains(
+            &setup.exported("2001-01-01T00:00:00Z").unwrap_err(),
+            "older than the archive",
+        );
+        assert_contains(&setup.exported("1d12h").unwrap_err(), "older than the archive");
+        assert_contains(&setup.exported("2101-01-01T00:00:00Z").unwrap_err(), "not archived yet");
+        assert_contains(
             &metastore_tests::http::get(&archiver.address, "/metrics").text(),
             "metastore_history_lag_seconds",
         );
@@ -107,7 +110,7 @@ async fn compacted_keys_are_restored_from_an_encrypted_archive() {
         let snapshot = &setup.files("000001/snapshots")[0];
         archiver.stop();
         fs::rename(snapshot, setup.path("snapshot")).unwrap();
-        assert_has(
+        assert_contains(
             &setup.run(&["undo", "prefix=a/", &setup.from(), "--yes"]),
             &format!("revision {deleted}"),
         );
@@ -117,7 +120,7 @@ async fn compacted_keys_are_restored_from_an_encrypted_archive() {
         fs::rename(setup.path("snapshot"), snapshot).unwrap();
         setup.delete_prefix("a/").await;
         setup.advance_and_compact().await;
-        assert_has(
+        assert_contains(
             &setup.run(&["undo", "prefix=a/", &setup.from(), "--yes"]),
             "later deletions are not archived",
         );
@@ -138,11 +141,11 @@ async fn compacted_keys_are_restored_from_an_encrypted_archive() {
         }
         setup.encrypt(1);
         setup.assert_fails(&["log", "prefix=a/", &setup.from()], "another key");
-        setup.start_archiver("mistaken", &[]).wait_logged("use the right --age-key-file").await;
+        setup.start_archiver("wrong-key", &[]).wait_logged("use the right --age-key-file").await;
         setup.flags.clear();
         setup.assert_fails(&["log", "prefix=a/", &setup.from()], "use --age-key-file");
         // An archiver that lacks the key must not continue in plaintext.
-        setup.start_archiver("careless", &[]).wait_logged("use --age-key-file").await;
+        setup.start_archiver("no-key", &[]).wait_logged("use --age-key-file").await;
         assert!(setup.files("000002").is_empty());
     })
     .await;
@@ -206,7 +209,10 @@ async fn a_new_archive_does_not_hide_earlier_deletions_in_the_cluster() {
         setup.put("clock", "").await;
         let _archiver = setup.start_synced_archiver(&[]).await;
         let from = setup.from();
-        assert_has(&setup.run(&["undo", "key=a", &from, &restore_point, "--dry-run"]), "create");
+        assert_contains(
+            &setup.run(&["undo", "key=a", &from, &restore_point, "--dry-run"]),
+            "create",
+        );
         setup.run(&["undo", "key=a", &from, "--yes"]);
         assert_eq!(setup.keys("a").await["a"].0, "old");
     })
@@ -218,13 +224,13 @@ async fn an_incident_can_span_the_end_of_the_archive() {
     within(async {
         let setup = Setup::new().await;
         setup.put("a/1", "").await;
-        let whole = setup.put("a/2", "").await;
+        let intact = setup.put("a/2", "").await;
         let archiver = setup.start_synced_archiver(&[]).await;
         setup.wait_archived(setup.delete_prefix("a/1").await).await;
         archiver.stop();
         setup.delete_prefix("a/2").await;
         let plan = setup.run(&["undo", "prefix=a/", &setup.from(), "--dry-run"]);
-        assert_has(&plan, &format!("The undo goes back to revision {whole}:"));
+        assert_contains(&plan, &format!("The undo goes back to revision {intact}:"));
         setup.assert_fails(
             &["export", &setup.from(), &setup.path("buckets")],
             "is not a regular file",
@@ -248,7 +254,7 @@ async fn an_incident_can_span_several_files() {
     within(async {
         let setup = Setup::new().await;
         setup.put("a/1", "").await;
-        let whole = setup.put("a/2", "").await;
+        let intact = setup.put("a/2", "").await;
         let _archiver = setup.start_synced_archiver(&[]).await;
         setup.delete_prefix("a/1").await;
         setup.put_archived("other", "").await;
@@ -256,7 +262,7 @@ async fn an_incident_can_span_several_files() {
         setup.put("other", "").await;
         setup.wait_archived(setup.advance_and_compact().await).await;
         let plan = setup.run(&["undo", "prefix=a/", &setup.from(), "--dry-run"]);
-        assert_has(&plan, &format!("The undo goes back to revision {whole}:"));
+        assert_contains(&plan, &format!("The undo goes back to revision {intact}:"));
     })
     .await;
 }
@@ -293,8 +299,8 @@ async fn two_archivers_do_not_flap() {
         .await;
         writer.abort();
         // On a busy machine an archiver can be late, and the standby then takes over.
-        let turns = |archiver: &Archiver| archiver.log().matches("is now active").count();
-        assert!(archivers.iter().map(turns).sum::<usize>() < FILES / 3);
+        let activations = |archiver: &Archiver| archiver.log().matches("is now active").count();
+        assert!(archivers.iter().map(activations).sum::<usize>() < FILES / 3);
     })
     .await;
 }
@@ -315,7 +321,7 @@ async fn changes_are_spooled_while_the_bucket_is_unreachable() {
                 .ok_or(String::new())
         })
         .await;
-        assert_has(status["error"].as_str().unwrap(), "cannot write to the bucket");
+        assert_contains(status["error"].as_str().unwrap(), "cannot write to the bucket");
         // Only the spool has the changes now.
         setup.compact(setup.revision().await).await;
         drop(archiver);
@@ -379,7 +385,7 @@ async fn a_gap_is_reported_and_never_bridged() {
             (&status["gaps"], &status["timelines"][1]["reason"]),
             (&1.into(), &reason.as_str().into())
         );
-        assert_has(&setup.exported(&lost.to_string()).unwrap_err(), &reason);
+        assert_contains(&setup.exported(&lost.to_string()).unwrap_err(), &reason);
         assert_eq!(setup.exported(&archived.to_string()), Ok(archived));
         setup.assert_fails(&["undo", "prefix=a/", &setup.from()], "there is a gap before that");
         setup.run(&["undo", "prefix=a/", &setup.from(), "--yes", &format!("--at={archived}")]);
@@ -407,7 +413,7 @@ async fn a_time_during_archiver_downtime_is_rejected() {
             let (second, _) = since.split_once('.').ok_or("it is a whole second")?;
             Ok(setup.exported(&format!("{second}Z")))
         });
-        assert_has(
+        assert_contains(
             &rejection.await.unwrap_err(),
             &format!("their times are not known; they begin with revision {revision}"),
         );
@@ -433,11 +439,11 @@ async fn restore_while_archiver_is_paused(same_last_change: bool) {
         setup.ctl(&["snapshot", "save", &file]);
         let archiver = setup.start_synced_archiver(&[]).await;
         let last_key = if same_last_change { "lock" } else { "a" };
-        let live = async |setup: &Setup, life| {
-            setup.put("a", life).await;
-            setup.put(last_key, if same_last_change { "" } else { life }).await
+        let write_history = async |setup: &Setup, value| {
+            setup.put("a", value).await;
+            setup.put(last_key, if same_last_change { "" } else { value }).await
         };
-        let revision = live(&setup, "first life").await;
+        let revision = write_history(&setup, "before restore").await;
         setup.wait_archived(revision).await;
         archiver.signal(Signal::STOP);
         setup.member.kill();
@@ -445,15 +451,15 @@ async fn restore_while_archiver_is_paused(same_last_change: bool) {
             Binary::Etcd => tool("etcdutl"),
             Binary::MetaStore => metastorectl().with_file_name("metastoreutl"),
         };
-        setup.member = restored(&utility, &file, setup.member.builder().clone()).await;
+        setup.member = restore_and_start(&utility, &file, setup.member.builder().clone()).await;
         setup.client = setup.member.client();
-        assert_eq!(live(&setup, "second life").await, revision);
+        assert_eq!(write_history(&setup, "after restore").await, revision);
         archiver.signal(Signal::CONT);
         archiver.wait_logged("the cluster was restored: its revision").await;
         setup.wait_archived(revision).await;
 
         setup.put("a", "present").await;
-        for (timeline, value) in [("1", "first life"), ("2", "second life")] {
+        for (timeline, value) in [("1", "before restore"), ("2", "after restore")] {
             setup.run(&[
                 "undo",
                 "key=a",
@@ -497,22 +503,25 @@ async fn a_damaged_or_missing_file_is_reported_and_the_next_snapshot_ends_the_ga
             setup.put_archived("a", value).await;
         }
         let verify = ["status", "--verify", &setup.from()];
-        assert_has(&setup.run(&verify), "all files are intact");
+        assert_contains(&setup.run(&verify), "all files are intact");
         let snapshot = setup.files("000001/snapshots").remove(0);
-        let whole = fs::read(&snapshot).unwrap();
-        fs::write(&snapshot, &whole[..whole.len() / 2]).unwrap();
+        let intact = fs::read(&snapshot).unwrap();
+        fs::write(&snapshot, &intact[..intact.len() / 2]).unwrap();
         setup.assert_fails(&verify, "000001/snapshots/");
-        fs::write(&snapshot, whole).unwrap();
+        fs::write(&snapshot, intact).unwrap();
 
         let files = setup.files("000001/changes");
         let mut damaged = fs::read(&files[1]).unwrap();
         let middle = damaged.len() / 2;
         damaged[middle] ^= 1;
         fs::write(&files[1], damaged).unwrap();
-        assert_has(&setup.exported("5").unwrap_err(), "is missing revisions 3 to 3: cannot read");
+        assert_contains(
+            &setup.exported("5").unwrap_err(),
+            "is missing revisions 3 to 3: cannot read",
+        );
         fs::remove_file(&files[1]).unwrap();
         let log = setup.try_run(&["log", "key=a", &setup.from()]).unwrap_err();
-        assert_has(&log, "is missing revisions 3 to 3");
+        assert_contains(&log, "is missing revisions 3 to 3");
         let revisions = log.lines().filter_map(|line| line.split_whitespace().next()?.parse().ok());
         assert_eq!(revisions.collect::<Vec<i64>>(), [2, 4, 5]);
         setup.assert_fails(&verify, "Error: timeline 1 is missing revisions 3 to 3");
@@ -527,7 +536,7 @@ async fn a_damaged_or_missing_file_is_reported_and_the_next_snapshot_ends_the_ga
         let revision = setup.put_archived("a", "6").await;
         assert_eq!(setup.exported(&revision.to_string()), Ok(revision));
         let copy = restore_metastore(&setup.path("export.db")).await;
-        outcome(Command::new(metastorectl()).args([
+        run_command(Command::new(metastorectl()).args([
             "--endpoints",
             &copy.endpoint(),
             "user",
@@ -571,7 +580,7 @@ async fn expired_files_are_deleted_and_the_rest_stays_restorable() {
         for revision in [oldest, (oldest + newest) / 2, newest] {
             assert_eq!(setup.exported(&revision.to_string()), Ok(revision));
         }
-        assert_has(&setup.exported("2").unwrap_err(), "older than");
+        assert_contains(&setup.exported("2").unwrap_err(), "older than");
     })
     .await;
 }
@@ -617,7 +626,7 @@ async fn the_archive_survives_the_loss_of_one_and_of_all_members() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_member_reports_the_lag_and_looks_keys_up_for_the_web_ui() {
+async fn each_member_serves_the_archive_lag_and_key_history_to_the_web_ui() {
     within(async {
         let mut cluster = metastore_tests::Cluster::start(Binary::MetaStore, 3).await;
         let setup = Setup::of(cluster.members.pop().unwrap());
@@ -641,7 +650,7 @@ async fn each_member_reports_the_lag_and_looks_keys_up_for_the_web_ui() {
                 .ok_or(String::new())
         })
         .await;
-        assert_has(plan["plan"].as_str().unwrap(), "their leases have expired");
+        assert_contains(plan["plan"].as_str().unwrap(), "their leases have expired");
         assert_eq!(plan["can_undo"], false);
         let older = get(&format!("/history.json?key=a&before={last}"));
         assert!(
@@ -666,10 +675,10 @@ async fn an_undo_from_a_foreign_archive_can_be_reverted_without_it() {
         let (before, endpoints) =
             (other.keys("a/").await, format!("--endpoints={}", other.member.endpoint()));
         let done = setup.run(&["undo", "prefix=a/", &setup.from(), "--at=4", "--yes", &endpoints]);
-        assert_has(&done, "this cluster does not continue the history");
-        let (_, back) =
+        assert_contains(&done, "this cluster does not continue the history");
+        let (_, revert_arguments) =
             done.trim_end().split_once("to revert it, run: metastore-history ").unwrap();
-        setup.run(&back.split(' ').chain(["--yes"]).collect::<Vec<_>>());
+        setup.run(&revert_arguments.split(' ').chain(["--yes"]).collect::<Vec<_>>());
         assert_eq!(other.keys("a/").await, before);
     })
     .await;
@@ -683,9 +692,9 @@ async fn damage_at_the_end_is_reported_and_an_emptied_bucket_is_refilled() {
         for value in ["2", "3"] {
             setup.put_archived("a", value).await;
         }
-        let seen = setup.path("buckets/bucket/history/000001/heartbeat.json");
+        let heartbeat = setup.path("buckets/bucket/history/000001/heartbeat.json");
         eventually("heartbeat.json has the end", TIMEOUT, || async {
-            fs::read_to_string(&seen).unwrap().find("\"revision\":3").ok_or(String::new())
+            fs::read_to_string(&heartbeat).unwrap().find("\"revision\":3").ok_or(String::new())
         })
         .await;
         archiver.stop();
@@ -719,10 +728,10 @@ async fn a_wrong_key_loses_no_spooled_file_and_a_new_key_triggers_a_snapshot() {
         setup.disconnect_bucket();
         setup.put("a", "").await;
         let revision = setup.put("a", "").await;
-        let waiting = || fs::read_dir(setup.path("archiver")).unwrap().count();
-        let before = waiting();
+        let spooled_files = || fs::read_dir(setup.path("archiver")).unwrap().count();
+        let before = spooled_files();
         eventually("changes are spooled", TIMEOUT, || async {
-            (waiting() > before + 1).then_some(()).ok_or(String::new())
+            (spooled_files() > before + 1).then_some(()).ok_or(String::new())
         })
         .await;
         // SIGKILL could truncate the last file.
@@ -762,8 +771,8 @@ async fn the_archive_is_private_and_keeps_its_retention() {
             setup.start_archiver("archiver", &["--retention=1ms", "--merge-interval=100ms"]);
         archiver.wait_logged("shorter than the archive's retention, 90d").await;
         setup.put_archived("b", "").await;
-        assert_has(archiver.status()["error"].as_str().unwrap(), "--shorten-retention");
-        assert_has(
+        assert_contains(archiver.status()["error"].as_str().unwrap(), "--shorten-retention");
+        assert_contains(
             &fs::read_to_string(setup.path("buckets/bucket/history/retention.json")).unwrap(),
             "7776000000",
         );
@@ -794,7 +803,10 @@ async fn a_large_deletion_takes_little_memory_and_can_be_undone() {
         setup.wait_archived(setup.advance_and_compact().await).await;
         println!("the archiver's peak went from {before} MB to {} MB", peak_mb());
         assert!(peak_mb() < before + 100);
-        assert_has(&setup.run(&["undo", "prefix=a/", &setup.from(), "--yes"]), "wrote 200 keys");
+        assert_contains(
+            &setup.run(&["undo", "prefix=a/", &setup.from(), "--yes"]),
+            "wrote 200 keys",
+        );
     })
     .await;
 }
@@ -804,7 +816,7 @@ async fn an_archiver_that_starts_with_its_clock_years_ahead_does_not_expire_the_
     within(async {
         let setup = Setup::new().await;
         setup.start_synced_archiver(&[]).await.stop();
-        // To the archiver, old snapshots look the same as a clock that is ahead.
+        // To the archiver, old snapshots are indistinguishable from a clock that is ahead.
         let snapshot = setup.files("000001/snapshots").remove(0);
         let name = snapshot.file_name().unwrap().to_str().unwrap();
         let time = name.split('_').nth(1).unwrap();

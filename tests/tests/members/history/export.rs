@@ -78,7 +78,7 @@ async fn exports_match_the_history(binary: Binary, utility: &Path, restores_on: 
             &format!("--compact-revision={}", hash.compact_revision),
             &file,
         ]);
-        let report = outcome(Command::new(utility).args([
+        let report = run_command(Command::new(utility).args([
             "hashkv",
             &file,
             "--write-out=json",
@@ -93,7 +93,7 @@ async fn exports_match_the_history(binary: Binary, utility: &Path, restores_on: 
         }
         if position >= 8 {
             setup.run(&["export", &setup.from(), &at, &file]);
-            let copy = restored(utility, &file, MemberBuilder::new(restores_on)).await;
+            let copy = restore_and_start(utility, &file, MemberBuilder::new(restores_on)).await;
             assert_eq!(copy.client().get("any").await.unwrap().1, revision);
             assert_eq!(keys_at(&copy.client(), "k/", 0).await, keys);
             for (_, id) in keys.values().filter(|(_, id)| leases.contains(id)) {

@@ -4,15 +4,15 @@ use serde_json::json;
 
 use super::*;
 
-const MARK: &str = "2026-12-20T12:03:17Z";
+const DELETION_TIMESTAMP: &str = "2026-12-20T12:03:17Z";
 
 impl Setup {
     /// Writes an object whose UID is its name.
-    async fn object(&self, path: &str, kind: &str, owners: &[&str]) -> i64 {
-        self.object_with(path, kind, owners, json!({})).await
+    async fn put_object(&self, path: &str, kind: &str, owners: &[&str]) -> i64 {
+        self.put_object_with(path, kind, owners, json!({})).await
     }
 
-    async fn object_with(
+    async fn put_object_with(
         &self,
         path: &str,
         kind: &str,
@@ -33,8 +33,9 @@ impl Setup {
         .await
     }
 
-    async fn mark(&self, path: &str, kind: &str) -> i64 {
-        self.object_with(path, kind, &[], json!({"deletionTimestamp": MARK})).await
+    async fn mark_terminating(&self, path: &str, kind: &str) -> i64 {
+        self.put_object_with(path, kind, &[], json!({"deletionTimestamp": DELETION_TIMESTAMP}))
+            .await
     }
 
     /// Returns the revision of an object's last change.
@@ -49,7 +50,7 @@ impl Setup {
     }
 }
 
-const DEFINITION: &str = "apiextensions.k8s.io/customresourcedefinitions/parcels.example.com";
+const CRD: &str = "apiextensions.k8s.io/customresourcedefinitions/parcels.example.com";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_namespace_is_restored_with_owners_first_and_without_orphans() {
@@ -72,30 +73,30 @@ async fn a_namespace_is_restored_with_owners_first_and_without_orphans() {
             ("jobs/shop/job", "Job", &[]),
         ];
         for (path, kind, owners) in objects {
-            setup.object(path, kind, owners).await;
+            setup.put_object(path, kind, owners).await;
         }
         for (path, kind) in [
-            (DEFINITION, "CustomResourceDefinition"),
+            (CRD, "CustomResourceDefinition"),
             ("minions/node", "Node"),
             ("example.com/shop/one", "Shop"),
         ] {
-            setup.object(path, kind, &[]).await;
+            setup.put_object(path, kind, &[]).await;
         }
-        setup.mark("configmaps/shop/leaving", "ConfigMap").await;
-        let marked = setup.mark("namespaces/shop", "Namespace").await;
-        setup.mark("namespaces/shop", "Namespace").await;
+        setup.mark_terminating("configmaps/shop/leaving", "ConfigMap").await;
+        let marked = setup.mark_terminating("namespaces/shop", "Namespace").await;
+        setup.mark_terminating("namespaces/shop", "Namespace").await;
         setup.delete_objects(&objects.map(|(path, ..)| path)).await;
-        // Its key looks like that of an object in the namespace, but it is cluster-scoped.
+        // Its key resembles that of an object in the namespace, but it is cluster-scoped.
         setup.delete_objects(&["example.com/shop/one", "configmaps/shop/leaving"]).await;
 
         let undo = ["undo", "namespace/shop", "--yes", "--without=jobs", "--recheck-after=100ms"];
         let text = setup.try_run(&undo).unwrap_err();
-        assert_has(&text, &format!("at ~{MARK}, revision {marked}"));
-        assert_has(&text, "ConfigMap of-pod, ConfigMap of-orphan: their owners are gone");
-        assert_has(&text, "Thing thing: their CRDs are gone");
-        assert_has(&text, "Pod bare: no controller recreates them");
-        assert_has(&text, "ConfigMap leaving: they were being deleted");
-        assert_has(&text, "all restored objects still exist");
+        assert_contains(&text, &format!("at ~{DELETION_TIMESTAMP}, revision {marked}"));
+        assert_contains(&text, "ConfigMap of-pod, ConfigMap of-orphan: their owners are gone");
+        assert_contains(&text, "Thing thing: their CRDs are gone");
+        assert_contains(&text, "Pod bare: no controller recreates them");
+        assert_contains(&text, "ConfigMap leaving: they were being deleted");
+        assert_contains(&text, "all restored objects still exist");
         let first = setup.mod_revision("namespaces/shop").await.unwrap();
         let mut waves = Vec::new();
         for (path, ..) in objects {
@@ -111,18 +112,18 @@ async fn a_namespace_is_restored_with_owners_first_and_without_orphans() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn new_objects_win_and_those_that_are_deleted_again_are_repaired() {
+async fn recreated_objects_are_kept_and_objects_deleted_again_are_repaired() {
     within(async {
         let setup = Setup::new().await;
-        setup.object("namespaces/shop", "Namespace", &[]).await;
-        for name in ["remade", "kept"] {
-            setup.object(&format!("deployments/shop/{name}"), "Deployment", &[]).await;
-            setup.object(&format!("replicasets/shop/{name}-1"), "ReplicaSet", &[name]).await;
+        setup.put_object("namespaces/shop", "Namespace", &[]).await;
+        for name in ["recreated", "kept"] {
+            setup.put_object(&format!("deployments/shop/{name}"), "Deployment", &[]).await;
+            setup.put_object(&format!("replicasets/shop/{name}-1"), "ReplicaSet", &[name]).await;
         }
-        setup.mark("namespaces/shop", "Namespace").await;
+        setup.mark_terminating("namespaces/shop", "Namespace").await;
         setup.delete_objects(&["deployments", "replicasets", "namespaces"]).await;
-        let remade = setup
-            .object_with("deployments/shop/remade", "Deployment", &[], json!({"uid": "new"}))
+        let recreated = setup
+            .put_object_with("deployments/shop/recreated", "Deployment", &[], json!({"uid": "new"}))
             .await;
 
         let mut undo = setup.command(&["undo", "namespace/shop", "--yes", "--recheck-after=3s"]);
@@ -136,10 +137,10 @@ async fn new_objects_win_and_those_that_are_deleted_again_are_repaired() {
             tokio::task::block_in_place(|| undo.wait_with_output()).unwrap().stdout,
         )
         .unwrap();
-        assert_has(&text, "Deployment remade: other objects with the same names exist now");
-        assert_has(&text, "ReplicaSet remade-1: their owners are gone");
-        assert_has(&text, "repair      1  ReplicaSet kept-1");
-        assert_eq!(setup.mod_revision("deployments/shop/remade").await, Some(remade));
+        assert_contains(&text, "Deployment recreated: other objects with the same names exist now");
+        assert_contains(&text, "ReplicaSet recreated-1: their owners are gone");
+        assert_contains(&text, "repair      1  ReplicaSet kept-1");
+        assert_eq!(setup.mod_revision("deployments/shop/recreated").await, Some(recreated));
         assert!(setup.mod_revision("replicasets/shop/kept-1").await.is_some());
     })
     .await;
@@ -150,19 +151,19 @@ async fn new_objects_win_and_those_that_are_deleted_again_are_repaired() {
 async fn a_stalled_replica_set_is_rewritten() {
     within(async {
         let setup = Setup::new().await;
-        setup.object("namespaces/shop", "Namespace", &[]).await;
+        setup.put_object("namespaces/shop", "Namespace", &[]).await;
         for name in ["stalled", "working"] {
-            setup.object(&format!("replicasets/shop/{name}"), "ReplicaSet", &[]).await;
-            setup.object(&format!("pods/shop/{name}-old"), "Pod", &[name]).await;
+            setup.put_object(&format!("replicasets/shop/{name}"), "ReplicaSet", &[]).await;
+            setup.put_object(&format!("pods/shop/{name}-old"), "Pod", &[name]).await;
         }
-        setup.mark("namespaces/shop", "Namespace").await;
+        setup.mark_terminating("namespaces/shop", "Namespace").await;
         setup.delete_objects(&["pods", "replicasets"]).await;
         // The controller's pass ends.
-        setup.mark("namespaces/shop", "Namespace").await;
-        setup.object("pods/shop/working-new", "Pod", &["working"]).await;
+        setup.mark_terminating("namespaces/shop", "Namespace").await;
+        setup.put_object("pods/shop/working-new", "Pod", &["working"]).await;
 
         let text = setup.run(&["undo", "namespace/shop", "--yes", "--recheck-after=100ms"]);
-        assert_has(&text, "ReplicaSet stalled: it has not replaced its Pods");
+        assert_contains(&text, "ReplicaSet stalled: it has not replaced its Pods");
         let first = setup.mod_revision("namespaces/shop").await.unwrap();
         assert_eq!(setup.mod_revision("replicasets/shop/working").await, Some(first), "{text}");
         assert_eq!(setup.mod_revision("replicasets/shop/stalled").await, Some(first + 2), "{text}");
@@ -174,25 +175,34 @@ async fn a_stalled_replica_set_is_rewritten() {
 async fn a_crd_is_restored_with_its_objects_in_existing_namespaces() {
     within(async {
         let setup = Setup::new().await;
-        setup.object(DEFINITION, "CustomResourceDefinition", &[]).await;
-        setup.object("namespaces/shop", "Namespace", &[]).await;
+        setup.put_object(CRD, "CustomResourceDefinition", &[]).await;
+        setup.put_object("namespaces/shop", "Namespace", &[]).await;
         for namespace in ["shop", "gone"] {
-            setup.object(&format!("example.com/parcels/{namespace}/one"), "Parcel", &[]).await;
+            setup.put_object(&format!("example.com/parcels/{namespace}/one"), "Parcel", &[]).await;
         }
-        setup.mark(DEFINITION, "CustomResourceDefinition").await;
-        setup.delete_objects(&["example.com", DEFINITION]).await;
+        setup.mark_terminating(CRD, "CustomResourceDefinition").await;
+        setup.delete_objects(&["example.com", CRD]).await;
         setup.assert_fails(
             &["undo", "crd/others.example.com", "--at=3"],
             "did not exist at the restore point",
         );
         let text = setup.try_run(&["undo", "crd/parcels.example.com", "--yes"]).unwrap_err();
-        assert_has(&text, "Parcel gone/one: their namespaces are gone");
+        assert_contains(&text, "Parcel gone/one: their namespaces are gone");
         assert!(
             setup.mod_revision("example.com/parcels/shop/one").await
-                >= setup.mod_revision(DEFINITION).await,
+                >= setup.mod_revision(CRD).await,
             "{text}"
         );
-        assert!(!setup.keys("/registry/apiext").await.values().next().unwrap().0.contains(MARK));
+        assert!(
+            !setup
+                .keys("/registry/apiext")
+                .await
+                .values()
+                .next()
+                .unwrap()
+                .0
+                .contains(DELETION_TIMESTAMP)
+        );
     })
     .await;
 }
@@ -201,10 +211,10 @@ async fn a_crd_is_restored_with_its_objects_in_existing_namespaces() {
 async fn an_encrypted_value_is_restored_only_if_the_cluster_still_uses_its_key() {
     within(async {
         let setup = Setup::new().await;
-        setup.object("namespaces/shop", "Namespace", &[]).await;
+        setup.put_object("namespaces/shop", "Namespace", &[]).await;
         setup.put("/registry/secrets/shop/password", "k8s:enc:aescbc:v1:old:cipher:text").await;
         setup.put("/registry/secrets/other/token", "k8s:enc:aescbc:v1:older:text").await;
-        setup.mark("namespaces/shop", "Namespace").await;
+        setup.mark_terminating("namespaces/shop", "Namespace").await;
         setup.delete_objects(&["secrets/shop", "namespaces"]).await;
         let untouched = setup.revision().await;
         for what in ["namespace/shop", "prefix=/registry/"] {
@@ -214,7 +224,7 @@ async fn an_encrypted_value_is_restored_only_if_the_cluster_still_uses_its_key()
             );
         }
         assert_eq!(setup.revision().await, untouched);
-        assert_has(
+        assert_contains(
             &setup.run(&["undo", "namespace/shop", "--dry-run", "--trust-encryption-keys"]),
             "Secret password",
         );

@@ -43,7 +43,7 @@ impl Setup {
                     self.put_leased(&key, "leased", lease).await;
                     self.revoke(lease).await;
                 }
-                // With an open end, etcd lets a revision change a key twice.
+                // With an open-ended range, etcd lets a revision change a key twice.
                 4 => {
                     let (key, range_end) = ("z".into(), "\0".into());
                     let request = pb::DeleteRangeRequest { key, range_end, prev_kv: false };

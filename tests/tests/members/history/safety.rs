@@ -18,7 +18,7 @@ fn volume(policy: &str, phase: &str) -> Value {
     json!({"spec": {"claimRef": claim, "persistentVolumeReclaimPolicy": policy}, "status": {"phase": phase}})
 }
 
-fn marked(mut object: Value) -> Value {
+fn terminating(mut object: Value) -> Value {
     object["metadata"]["deletionTimestamp"] = json!("2026-12-20T12:03:17Z");
     object
 }
@@ -117,7 +117,7 @@ async fn an_omitted_object_that_a_later_plan_restores_is_not_reported_as_missing
         let (owner, dependent) = ("deployments/shop/front", "replicasets/shop/front-1");
         let setup = Setup::with_shop().await;
         setup.store(dependent, owned_by(owner)).await;
-        setup.store("namespaces/shop", marked(json!({}))).await;
+        setup.store("namespaces/shop", terminating(json!({}))).await;
         setup.remove(dependent).await;
         let undo = PausedUndo::start(&setup, "namespace/shop --recheck-after=0s", "it omits 1 key");
         setup.store(owner, json!({})).await;
@@ -155,47 +155,50 @@ async fn edits_are_reverted_without_deleting_newer_objects() {
             setup.incidents(&[]),
             [(id, "changed 3 objects in shop: 2 configmaps, secret".into())]
         );
-        assert_has(&setup.undo("namespace/shop", 1), &format!("`undo incident/{id}` reverts that"));
+        assert_contains(
+            &setup.undo("namespace/shop", 1),
+            &format!("`undo incident/{id}` reverts that"),
+        );
 
         let text = setup.undo(&format!("incident/{id} --diff --dry-run"), 0);
-        assert_has(
+        assert_contains(
             &text,
             "- .data.stage: \"bad configmaps/shop/a\"\n  + .data.stage: \"good configmaps/shop/a\"",
         );
-        assert_has(&text, "change secret shop/c\n  - .data.stage: ***");
+        assert_contains(&text, "change secret shop/c\n  - .data.stage: ***");
         assert!(!text.contains("secrets/shop/c") && !text.contains("delete"), "{text}");
-        assert_has(&setup.run(&["show", "cm/a", "-n", "shop"]), "good configmaps");
+        assert_contains(&setup.run(&["show", "cm/a", "-n", "shop"]), "good configmaps");
         assert!(!setup.run(&["show", "secret/c", "-n", "shop"]).contains("good"));
 
         setup.store(paths[1], json!({"data": {"stage": "repaired by hand"}})).await;
-        assert_has(
+        assert_contains(
             &setup.undo(&format!("incident/{id}"), 3),
             "configmap shop/b: they have changed again since",
         );
         let exact = format!("namespace/shop --at={} --exact", id - 1);
         let text = setup.undo(&format!("{exact} --dry-run"), 3);
-        assert_has(
+        assert_contains(
             &text,
             "persistentvolumeclaim data: they are deleted only with --allow-delete=claims",
         );
-        assert_has(&text, "service balancer: they may have finalizers");
-        assert_has(&text, "statefulset db: they own objects that stay");
+        assert_contains(&text, "service balancer: they may have finalizers");
+        assert_contains(&text, "statefulset db: they own objects that stay");
         let text = setup.undo(&format!("{exact} --allow-delete=claims,finalizers"), 3);
-        assert_has(&text, "persistentvolumeclaim data: a controller would delete the data");
-        assert_has(&text, "delete     10  service balancer, configmap new-0");
+        assert_contains(&text, "persistentvolumeclaim data: a controller would delete the data");
+        assert_contains(&text, "delete     10  service balancer, configmap new-0");
         assert!(setup.has(CLAIM).await && setup.has("statefulsets/shop/db").await);
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn another_prefix_an_annotation_and_a_recreated_claim_do_not_pass_unnoticed() {
+async fn another_prefix_an_annotation_and_a_recreated_claim_are_detected() {
     within(async {
         let setup = Setup::with_shop().await;
         let key = "/kubernetes.io/namespaces/shop";
         setup.client.put(key, COMPRESSED_NAMESPACE).await.unwrap();
         setup.delete_prefix(key).await;
-        assert_has(&setup.undo("prefix=/kubernetes.io/", 1), "set --kubernetes-prefix");
+        assert_contains(&setup.undo("prefix=/kubernetes.io/", 1), "set --kubernetes-prefix");
 
         let copy = json!({"metadata": {"annotations": {"kapp.k14s.io/original": "hunter2"}}});
         setup.store("secrets/shop/c", copy).await;
@@ -218,7 +221,7 @@ async fn a_volume_is_restored_with_its_claim_or_not_at_all() {
         let setup = Setup::with_shop().await;
         setup.store_claim("Delete").await;
         setup.remove("").await;
-        assert_has(
+        assert_contains(
             &setup.undo("prefix=/registry/persistentvolumes/", 3),
             "disk: their claims will not exist",
         );
@@ -233,8 +236,8 @@ async fn a_volume_is_restored_with_its_claim_or_not_at_all() {
         // The printed command deletes neither of them, and works after a compaction.
         setup.advance_and_compact().await;
         let revert = revert_of(&done);
-        assert_has(&setup.undo(revert, 3), "--allow-delete=volumes");
-        assert_has(
+        assert_contains(&setup.undo(revert, 3), "--allow-delete=volumes");
+        assert_contains(
             &setup.undo(&format!("{revert} --allow-delete=claims,namespaces"), 3),
             "would delete the data",
         );
@@ -242,7 +245,7 @@ async fn a_volume_is_restored_with_its_claim_or_not_at_all() {
 
         let before = setup.revision().await;
         setup.store(VOLUME, volume("Retain", "Bound")).await;
-        assert_has(
+        assert_contains(
             &setup.undo(&format!("pv/disk --overwrite --at={before}"), 3),
             "reclaim policy to Delete",
         );
@@ -250,10 +253,10 @@ async fn a_volume_is_restored_with_its_claim_or_not_at_all() {
 
         setup.remove(CLAIM).await;
         setup.store(VOLUME, volume("Delete", "Released")).await;
-        setup.store(VOLUME, marked(volume("Delete", "Released"))).await;
+        setup.store(VOLUME, terminating(volume("Delete", "Released"))).await;
         setup.remove(VOLUME).await;
         let text = setup.undo("pvc/data -n shop", 3);
-        assert_has(&text, "disk: a controller has deleted their data");
+        assert_contains(&text, "disk: a controller has deleted their data");
         assert!(setup.has(CLAIM).await && !setup.has(VOLUME).await, "{text}");
     })
     .await;
@@ -271,7 +274,7 @@ async fn a_stateful_set_is_not_scaled_down_if_that_deletes_claims() {
         setup.store("statefulsets/shop/db", set(2)).await;
         setup.undo("sts/db -n shop --overwrite --dry-run", 0);
         setup.store("persistentvolumeclaims/shop/data-db-1", json!({})).await;
-        assert_has(&setup.undo("sts/db -n shop --overwrite", 3), "would delete claims");
+        assert_contains(&setup.undo("sts/db -n shop --overwrite", 3), "would delete claims");
     })
     .await;
 }
@@ -314,19 +317,19 @@ async fn values_that_would_break_the_api_server_are_omitted() {
         setup.client.put("/registry/ranges/servicenodeports", bitmap(&[0b100])).await.unwrap();
 
         let undo = format!("namespace/shop --at={before}");
-        assert_has(
+        assert_contains(
             &setup.undo(&undo, 3),
             "Namespace shop: no current object has their storage format",
         );
         let text = setup.undo(&format!("{undo} --with-unchecked"), 3);
-        assert_has(&text, "create      2  Namespace shop, service free\n");
-        assert_has(&text, "secret plain: they are not encrypted");
-        assert_has(&text, "widget old: their CRDs no longer have their version");
-        assert_has(
+        assert_contains(&text, "create      2  Namespace shop, service free\n");
+        assert_contains(&text, "secret plain: they are not encrypted");
+        assert_contains(&text, "widget old: their CRDs no longer have their version");
+        assert_contains(
             &text,
             "service ip, service port: other Services now use their cluster IPs or node ports",
         );
-        assert_has(&text, "damaged: the API server could not decode them");
+        assert_contains(&text, "damaged: the API server could not decode them");
         let reserved =
             setup.client.get("/registry/ranges/servicenodeports").await.unwrap().0.unwrap();
         assert_eq!(reserved.value, bitmap(&[0b10, 0b100]));
@@ -353,9 +356,9 @@ async fn the_last_secret_is_restored_only_while_the_same_api_server_runs() {
         setup.remove("leases").await;
         setup.undo("secrets -n shop --dry-run", 0);
         start("second").await;
-        assert_has(&setup.undo("secrets -n shop", 3), "may lack their encryption key");
+        assert_contains(&setup.undo("secrets -n shop", 3), "may lack their encryption key");
         setup.remove("leases").await;
-        assert_has(&setup.undo("secrets -n shop", 3), "may lack their encryption key");
+        assert_contains(&setup.undo("secrets -n shop", 3), "may lack their encryption key");
     })
     .await;
 }
@@ -367,8 +370,8 @@ async fn an_incident_is_a_series_with_its_cascades_and_without_churn() {
         let release = "secrets/default/sh.helm.release.v1.shop.v1";
         let status = |status: &str| json!({"metadata": {"labels": {"status": status}}});
         let of_release = || json!({"metadata": {"labels": {"app": "a"}, "annotations": {"meta.helm.sh/release-name": "shop"}}});
-        for space in ["default", "other", "third"] {
-            setup.store(&format!("namespaces/{space}"), json!({})).await;
+        for namespace in ["default", "other", "third"] {
+            setup.store(&format!("namespaces/{namespace}"), json!({})).await;
         }
         setup.store(release, status("deployed")).await;
         setup.store("deployments/shop/front", of_release()).await;
@@ -387,35 +390,35 @@ async fn an_incident_is_a_series_with_its_cascades_and_without_churn() {
         for path in [WIDGETS, "example.com/widgets/other/w", "secrets/other/owned", "replicasets/shop/front-1"] {
             setup.remove(path).await;
         }
-        setup.store("namespaces/shop", marked(json!({}))).await;
+        setup.store("namespaces/shop", terminating(json!({}))).await;
         for path in [release, "configmaps/shop/late", "namespaces/shop"] {
             setup.remove(path).await;
         }
         let found = setup.incidents(&[]);
         assert_eq!(found.iter().map(|(id, _)| *id).collect::<Vec<_>>(), [unrelated, id], "{found:?}");
-        assert_has(&found[1].1, "deleted 8 objects in 3 namespaces");
+        assert_contains(&found[1].1, "deleted 8 objects in 3 namespaces");
         let file = setup.path("backup.db");
         setup.ctl(&["snapshot", "save", &file]);
         assert_eq!(setup.incidents(&["--from", &file]), found);
 
-        assert_has(&setup.undo("prefix=/registry/", 1), "has several incidents");
+        assert_contains(&setup.undo("prefix=/registry/", 1), "has several incidents");
         let text = setup.undo("namespace/shop --dry-run", 0);
-        assert_has(&text, "create      4");
-        assert_has(&text, "the same incident also deleted 4 objects");
-        assert_has(&setup.undo("crd/widgets.example.com --dry-run", 0), "secret other/owned");
-        assert_has(&setup.undo(&format!("incident/{id} --dry-run -l app=a --only=crds"), 0), "create      1");
+        assert_contains(&text, "create      4");
+        assert_contains(&text, "the same incident also deleted 4 objects");
+        assert_contains(&setup.undo("crd/widgets.example.com --dry-run", 0), "secret other/owned");
+        assert_contains(&setup.undo(&format!("incident/{id} --dry-run -l app=a --only=crds"), 0), "create      1");
         setup.undo(&format!("incident/{id}"), 0);
-        assert_has(&setup.keys("/registry/secrets/default").await.pop_first().unwrap().1.0, "deployed");
+        assert_contains(&setup.keys("/registry/secrets/default").await.pop_first().unwrap().1.0, "deployed");
         assert!(setup.has("configmaps/shop/late").await && !setup.has("replicasets/shop/front-0").await);
         assert!(!setup.has("configmaps/third/unrelated").await);
-        assert_has(&setup.undo("rs/front-0 -n shop --dry-run", 0), "create      1");
+        assert_contains(&setup.undo("rs/front-0 -n shop --dry-run", 0), "create      1");
         let log = setup.run(&["log", "deploy/front", "-n", "shop"]);
-        assert_has(log.lines().last().unwrap(), "by a direct write");
+        assert_contains(log.lines().last().unwrap(), "by a direct write");
 
         setup.compact(id + 1).await;
-        assert_has(&setup.undo(&format!("incident/{id}"), 1), "use --from");
+        assert_contains(&setup.undo(&format!("incident/{id}"), 1), "use --from");
         let other = Setup::with_shop().await;
-        assert_has(&other.undo(&format!("incident/{id} --dry-run --from={file}"), 3), "does not continue the history");
+        assert_contains(&other.undo(&format!("incident/{id} --dry-run --from={file}"), 3), "does not continue the history");
         assert!(!setup.undo(&format!("incident/{id} --from={file}"), 0).contains("does not continue"));
     })
     .await;
@@ -434,10 +437,10 @@ async fn a_released_lock_is_not_an_incident() {
         assert_eq!(setup.incidents(&[]), [(id, "deleted 2 keys below /app/config/".into())]);
         let done = setup.undo("prefix=/app/", 0);
         assert_eq!(setup.keys("/app/").await, expected);
-        assert_has(&setup.undo("key=/app/lock/1", 3), "--with-leases");
+        assert_contains(&setup.undo("key=/app/lock/1", 3), "--with-leases");
 
         setup.put("/app/config/b", "newer").await;
-        assert_has(
+        assert_contains(
             &setup.undo(revert_of(&done), 3),
             "/app/config/b: they have changed again since",
         );
@@ -520,8 +523,11 @@ async fn a_released_volume_is_reported() {
         let arguments = format!("namespace/shop --at={before} --recheck-after=0s");
         let undo = PausedUndo::start(&setup, &arguments, "create");
         setup.store(VOLUME, volume("Delete", "Released")).await;
-        assert_has(&undo.finish(3), "disk: a controller has deleted their data");
-        assert_has(&setup.undo(&format!("namespace/shop --at={before}"), 3), "deleted their data");
+        assert_contains(&undo.finish(3), "disk: a controller has deleted their data");
+        assert_contains(
+            &setup.undo(&format!("namespace/shop --at={before}"), 3),
+            "deleted their data",
+        );
     })
     .await;
 }
@@ -531,7 +537,7 @@ async fn a_volume_that_is_reclaimed_during_the_prompt_is_not_restored_without_it
     within(async {
         let setup = Setup::with_shop().await;
         let before = setup.store_claim("Delete").await;
-        setup.store(VOLUME, marked(volume("Delete", "Bound"))).await;
+        setup.store(VOLUME, terminating(volume("Delete", "Bound"))).await;
         setup.remove(CLAIM).await;
         let arguments = format!("namespace/shop --at={before} --recheck-after=0s");
         let undo = PausedUndo::start(&setup, &arguments, "create");
@@ -600,7 +606,7 @@ async fn dependents_are_not_written_if_the_write_of_their_owner_or_namespace_fai
         let arguments =
             format!("incident/{} --yes --diff --recheck-after=0s", setup.remove("").await);
         let undo = PausedUndo::start(&setup, &arguments, "create");
-        setup.store("namespaces/shop", marked(json!({"metadata": {"uid": "new"}}))).await;
+        setup.store("namespaces/shop", terminating(json!({"metadata": {"uid": "new"}}))).await;
         setup.store(chain[0], json!({"metadata": {"uid": "new"}})).await;
         undo.finish(3);
         for path in [CLAIM, VOLUME, chain[1], chain[2]] {
@@ -624,7 +630,7 @@ async fn the_name_of_a_kms_provider_is_no_evidence_of_its_key() {
             setup.remove("secrets/shop").await;
             setup.undo("secrets -n shop --dry-run", 0);
             setup.put("/registry/secrets/other/stays", &new).await;
-            assert_has(&setup.undo("secrets -n shop", 3), "may lack their encryption key");
+            assert_contains(&setup.undo("secrets -n shop", 3), "may lack their encryption key");
         }
     })
     .await;
@@ -644,9 +650,9 @@ async fn a_post_incident_snapshot_is_not_mistaken_for_the_good_state() {
         setup.delete_prefix("a/other").await;
 
         let text = setup.undo(&format!("prefix=a/ --from={file}"), 1);
-        assert_has(&text, &format!("--at={}", id - 1));
-        assert_has(&text, &format!("--at={newest}"));
-        assert_has(
+        assert_contains(&text, &format!("--at={}", id - 1));
+        assert_contains(&text, &format!("--at={newest}"));
+        assert_contains(
             &setup.undo(&format!("key=b --overwrite --from={file}"), 1),
             "after the accident",
         );
@@ -666,7 +672,7 @@ async fn a_slow_command_shows_progress() {
         let mut lines = BufReader::new(search.0.stderr.take().unwrap()).lines();
         let first = tokio::task::block_in_place(|| lines.next()).unwrap().unwrap();
         setup.member.signal(rustix::process::Signal::CONT);
-        assert_has(&first, "Searching the history");
+        assert_contains(&first, "Searching the history");
     })
     .await;
 }
@@ -681,7 +687,7 @@ async fn a_retained_volume_that_was_reclaimed_under_a_later_policy_is_omitted() 
         setup.store(VOLUME, volume("Delete", "Released")).await;
         setup.remove(VOLUME).await;
         let text = setup.undo(&format!("namespace/shop --at={before}"), 3);
-        assert_has(&text, "disk: a controller has deleted their data");
+        assert_contains(&text, "disk: a controller has deleted their data");
         assert!(!setup.has(VOLUME).await);
     })
     .await;
@@ -700,7 +706,7 @@ async fn a_volume_whose_deletion_is_not_in_the_history_needs_a_flag() {
         setup.advance_and_compact().await;
         let undo = |file: &str| format!("namespace/shop --at={before} --from={file}");
         setup.undo(&format!("{} --dry-run", undo(&late)), 0);
-        assert_has(&setup.undo(&undo(&early), 3), "disk: the history does not show");
+        assert_contains(&setup.undo(&undo(&early), 3), "disk: the history does not show");
         assert!(!setup.has(VOLUME).await);
         setup.undo(&format!("{} --with-unchecked", undo(&early)), 0);
         assert!(setup.has(VOLUME).await);
@@ -733,10 +739,10 @@ async fn a_custom_resource_that_may_own_an_encrypted_object_is_not_deleted() {
         setup.store(widget, json!({})).await;
         setup.put("/registry/secrets/other/newer", encrypted).await;
         let exact = format!("namespace/shop --at={before} --exact");
-        assert_has(&setup.undo(&format!("{exact} --dry-run"), 0), "delete      1");
+        assert_contains(&setup.undo(&format!("{exact} --dry-run"), 0), "delete      1");
 
         setup.put("/registry/secrets/shop/newer", encrypted).await;
-        assert_has(&setup.undo(&exact, 3), "widget new: they may own encrypted objects");
+        assert_contains(&setup.undo(&exact, 3), "widget new: they may own encrypted objects");
         assert!(setup.has(widget).await);
         setup.undo(&format!("{exact} --allow-delete=finalizers"), 0);
         assert!(!setup.has(widget).await);
@@ -751,7 +757,7 @@ async fn the_plan_warns_if_the_undo_saves_no_file() {
         setup.put("a", "").await;
         setup.delete_prefix("a").await;
         assert!(!setup.undo("key=a --dry-run", 0).contains("not saved"));
-        assert_has(&setup.undo("key=a --dry-run --command-name=kubectl", 0), "not saved");
+        assert_contains(&setup.undo("key=a --dry-run --command-name=kubectl", 0), "not saved");
     })
     .await;
 }

@@ -10,9 +10,9 @@ use super::*;
 async fn a_deleted_prefix_is_restored_and_the_undo_can_be_reverted() {
     within(async {
         let setup = Setup::new().await;
-        let (active, ended) = (setup.grant(600).await, setup.grant(600).await);
+        let (active, revoked) = (setup.grant(600).await, setup.grant(600).await);
         for (key, lease) in
-            [("a/1", 0), ("a/2", 0), ("a/held", active), ("a/lost", ended), ("b", 0)]
+            [("a/1", 0), ("a/2", 0), ("a/held", active), ("a/lost", revoked), ("b", 0)]
         {
             setup.put_leased(key, "old", lease).await;
         }
@@ -21,16 +21,16 @@ async fn a_deleted_prefix_is_restored_and_the_undo_can_be_reverted() {
         setup.put("a/2", "new").await;
         setup.put("a/3", "new").await;
         // A lease expiry is not the deletion that the user wants to undo.
-        setup.put_leased("a/lock", "", ended).await;
-        setup.revoke(ended).await;
+        setup.put_leased("a/lock", "", revoked).await;
+        setup.revoke(revoked).await;
         let (before, untouched) = (setup.keys("a/").await, setup.revision().await);
 
         let plan = setup.try_run(&["undo", "prefix=a/", "--dry-run"]).unwrap_err();
-        assert_has(&plan, &format!("incident/{deleted} deleted 2 keys below a/"));
-        assert_has(&plan, "create      1  a/1\n");
-        assert_has(&plan, "a/held: they have leases");
-        assert_has(&plan, "a/lost: their leases have expired");
-        assert_has(&plan, "a/2: they were recreated");
+        assert_contains(&plan, &format!("incident/{deleted} deleted 2 keys below a/"));
+        assert_contains(&plan, "create      1  a/1\n");
+        assert_contains(&plan, "a/held: they have leases");
+        assert_contains(&plan, "a/lost: their leases have expired");
+        assert_contains(&plan, "a/2: they were recreated");
         setup.assert_fails(&["undo", "prefix=a/"], "nothing was written");
         assert_eq!(setup.revision().await, untouched);
 
@@ -47,7 +47,7 @@ async fn a_deleted_prefix_is_restored_and_the_undo_can_be_reverted() {
         setup.run(&["undo", "prefix=a/", "--exact", "--with-leases", "--yes", &at]);
         original.remove("a/lost");
         assert_eq!(setup.keys("a/").await, original);
-        assert_has(
+        assert_contains(
             &setup.run(&["undo", "key=a/1", &format!("--at={}", deleted - 1)]),
             "there is nothing to write",
         );
@@ -68,7 +68,7 @@ async fn the_undo_of_a_binary_key_can_be_reverted() {
         setup.client.put(&key[..], "old").await.unwrap();
         setup.delete_prefix("a").await;
         let what = OsString::from_vec([b"key=", &key[..]].concat());
-        let done = outcome(setup.command(&["undo", "--yes"]).arg(what)).unwrap();
+        let done = run_command(setup.command(&["undo", "--yes"]).arg(what)).unwrap();
         assert!(setup.client.get(&key[..]).await.unwrap().0.is_some());
         setup.revert(&done);
         assert!(setup.client.get(&key[..]).await.unwrap().0.is_none());
@@ -101,8 +101,8 @@ async fn a_key_written_after_the_plan_is_not_overwritten() {
         undo.stdin.take().unwrap().write_all(b"yes\n").unwrap();
         output.read_to_string(&mut text).unwrap();
         assert!(!undo.wait().unwrap().success(), "{text}");
-        assert_has(&text, "a/2: a client has written them since the plan");
-        assert_has(&text, "a/3: the cluster has changed since the plan");
+        assert_contains(&text, "a/2: a client has written them since the plan");
+        assert_contains(&text, "a/3: the cluster has changed since the plan");
         let values: Vec<_> = setup
             .keys("a/")
             .await
@@ -149,7 +149,7 @@ async fn many_large_keys_are_restored_within_the_request_limits() {
         }
         let original = setup.keys("a/").await;
         setup.delete_prefix("a/").await;
-        assert_has(&setup.run(&["undo", "prefix=a/", "--yes"]), "wrote 2410 keys");
+        assert_contains(&setup.run(&["undo", "prefix=a/", "--yes"]), "wrote 2410 keys");
         assert!(setup.keys("a/").await == original);
     })
     .await;
@@ -163,11 +163,14 @@ async fn keys_are_restored_one_by_one_without_nested_transactions() {
         setup.put("a/2", "second").await;
         let original = setup.keys("a/").await;
         setup.delete_prefix("a/").await;
-        assert_has(&setup.run(&["undo", "prefix=a/", "--yes"]), "wrote 2 keys");
+        assert_contains(&setup.run(&["undo", "prefix=a/", "--yes"]), "wrote 2 keys");
         assert_eq!(setup.keys("a/").await, original);
         let at = format!("--at={}", setup.revision().await);
         setup.put("a/3", "").await;
-        assert_has(&setup.run(&["undo", "prefix=a/", "--yes", "--exact", &at]), "deleted 1 key in");
+        assert_contains(
+            &setup.run(&["undo", "prefix=a/", "--yes", "--exact", &at]),
+            "deleted 1 key in",
+        );
     })
     .await;
 }
@@ -178,15 +181,15 @@ async fn sequential_deletions_are_one_incident_and_compacted_ones_need_a_snapsho
         let setup = Setup::new().await;
         setup.put("a/1", "first").await;
         setup.put("a/1", "second").await;
-        let whole = setup.put("a/2", "second").await;
+        let intact = setup.put("a/2", "second").await;
         let (original, file) = (setup.keys("a/").await, setup.path("backup.db"));
         setup.ctl(&["snapshot", "save", &file]);
         setup.assert_fails(&["undo", "prefix=a/"], "prefix=a/ has no deletion");
         setup.delete_prefix("a/1").await;
         setup.delete_prefix("a/2").await;
-        assert_has(
+        assert_contains(
             &setup.run(&["undo", "prefix=a/", "--dry-run"]),
-            &format!("The undo goes back to revision {whole}:"),
+            &format!("The undo goes back to revision {intact}:"),
         );
 
         let late = setup.path("late.db");
@@ -194,17 +197,17 @@ async fn sequential_deletions_are_one_incident_and_compacted_ones_need_a_snapsho
 
         setup.compact(setup.revision().await).await;
         let plan = setup.run(&["undo", "prefix=a/", "--dry-run", "--from", &late]);
-        assert_has(&plan, "create      2  a/1, a/2\n");
+        assert_contains(&plan, "create      2  a/1, a/2\n");
         setup.assert_fails(&["undo", "prefix=a/", "--from", &late, "--timeline=2"], "no timelines");
         setup.assert_fails(&["undo", "prefix=a/", "--yes"], "use --from");
         setup.assert_fails(
-            &["undo", "prefix=a/", "--yes", &format!("--at={whole}")],
+            &["undo", "prefix=a/", "--yes", &format!("--at={intact}")],
             "it is compacted",
         );
         setup.assert_fails(&["undo", "prefix=a/", "--at=1h"], "only an archive has times");
         setup.assert_fails(
             &["undo", "prefix=a/", "--from", &file, "--at=99"],
-            &format!("has the revisions 1 to {whole}"),
+            &format!("has the revisions 1 to {intact}"),
         );
         setup.assert_fails(
             &["undo", "prefix=typo/", "--from", &file],
@@ -276,8 +279,8 @@ async fn the_example_works() {
             .env("PATH", path)
             .env("XDG_STATE_HOME", setup.directory.path())
             .env("ETCDCTL_ENDPOINTS", setup.member.endpoint());
-        assert_has(
-            &outcome(&mut example).unwrap(),
+        assert_contains(
+            &run_command(&mut example).unwrap(),
             "example/colour\nblue\nexample/other\n1\nexample/size\n42\n",
         );
     })

@@ -95,26 +95,26 @@ async fn a_restored_source_is_detected() {
         copy_dir(&data, &backup);
         source.restart().await;
         // One mirror sees the revision go backwards. The other only sees the new history, at a higher revision.
-        let awake = mirror_of(&source).await;
-        let mut asleep = mirror_of(&source).await;
+        let running = mirror_of(&source).await;
+        let mut paused = mirror_of(&source).await;
         for number in 0..10 {
-            let client = awake.members[0].client();
+            let client = running.members[0].client();
             client.put("undone", format!("{number}")).await.unwrap();
         }
-        assert_equal(&source.client(), &asleep.members[0].client()).await;
+        assert_equal(&source.client(), &paused.members[0].client()).await;
 
-        asleep.members[0].pause();
+        paused.members[0].pause();
         source.terminate().await;
         std::fs::remove_dir_all(&data).unwrap();
         copy_dir(&backup, &data);
         source.restart().await;
         let etcd = source.client();
-        assert_rejects_writes(&awake.members[0].client(), &etcd, "was restored").await;
+        assert_rejects_writes(&running.members[0].client(), &etcd, "was restored").await;
         for number in 0..20 {
             etcd.put("new", format!("{number}")).await.unwrap();
         }
-        asleep.members[0].resume();
-        for cluster in [&awake, &asleep] {
+        paused.members[0].resume();
+        for cluster in [&running, &paused] {
             assert_rejects_writes(&cluster.members[0].client(), &etcd, "was restored").await;
             assert_not_ready(&cluster.members[0], "was restored");
             let rejected = metastorectl(cluster, &["cutover"]);
@@ -122,15 +122,15 @@ async fn a_restored_source_is_detected() {
             assert!(text.contains("was restored"), "{text}");
         }
         // The stall survives restarts, until an operator intervenes.
-        asleep.members[0].terminate().await;
-        asleep.members[0].restart().await;
-        assert_not_ready(&asleep.members[0], "was restored");
+        paused.members[0].terminate().await;
+        paused.members[0].restart().await;
+        assert_not_ready(&paused.members[0], "was restored");
         source.kill();
-        let cut_over = metastorectl(&asleep, &["cutover", "--accept-data-loss"]);
+        let cut_over = metastorectl(&paused, &["cutover", "--accept-data-loss"]);
         assert!(cut_over.status.success(), "{cut_over:?}");
-        let client = asleep.members[0].client();
+        let client = paused.members[0].client();
         client.put("after", "value").await.unwrap();
-        assert_eq!(http::get(&asleep.members[0].address(), "/readyz").status, 200);
+        assert_eq!(http::get(&paused.members[0].address(), "/readyz").status, 200);
     })
     .await;
 }
@@ -243,16 +243,16 @@ async fn an_address_of_etcd_is_served_although_another_machine_is_lost() {
         let etcd_url = format!("http://{}", etcd_builder.client_address());
         let [served, second] =
             [free_port(), free_port()].map(|port| format!("http://127.0.0.1:{port}"));
-        let listens = |urls: &[&String]| {
+        let listen_flag = |urls: &[&String]| {
             let urls: Vec<_> = urls.iter().map(|url| url.as_str()).collect();
             format!("--listen-client-urls={}", urls.join(","))
         };
-        let source = etcd_builder.clone().flag(listens(&[&etcd_url, &second])).start().await;
+        let source = etcd_builder.clone().flag(listen_flag(&[&etcd_url, &second])).start().await;
         let builder = MemberBuilder::new(Binary::MetaStore);
         let urls = format!("http://{}", builder.client_address());
         let builder = builder
             .flag(format!("--mirror-endpoints={etcd_url},{second},{UNREACHABLE_URL}"))
-            .flag(listens(&[&urls, &served]));
+            .flag(listen_flag(&[&urls, &served]));
         let mut member = builder.start().await;
         let client = Client::new(&served);
         let is_served =
@@ -290,10 +290,10 @@ const HASH_TIME: Duration = Duration::from_secs(4);
 const COMPACTION_TIME: Duration = Duration::from_secs(10);
 
 /// Starts a proxy to `source` that acts like an etcd member with a large database, and returns its URL. It sends
-/// nothing while hashing, and shuts down after a UserAdd. `held` counts the KV and watch frames that a hash delayed.
-async fn hashing_member(source: &Member, held: &Arc<AtomicUsize>) -> String {
-    let held = Arc::clone(held);
-    let (leaving, mut left) = watch::channel(false);
+/// nothing while hashing, and shuts down after a UserAdd. `delayed_frames` counts KV and watch frames that a hash blocked.
+async fn hashing_member(source: &Member, delayed_frames: &Arc<AtomicUsize>) -> String {
+    let delayed_frames = Arc::clone(delayed_frames);
+    let (shutdown_sender, mut shutdown) = watch::channel(false);
     let channel = source.client().channel;
     let busy = Arc::new(RwLock::new(()));
     let is_compacted = Arc::new(AtomicBool::new(false));
@@ -302,7 +302,8 @@ async fn hashing_member(source: &Member, held: &Arc<AtomicUsize>) -> String {
         let has_keys = ["/etcdserverpb.KV/", "/etcdserverpb.Watch/"]
             .iter()
             .any(|service| request.uri().path().starts_with(service));
-        let (leaving, held) = (leaving.clone(), Arc::clone(&held));
+        let (shutdown_sender, delayed_frames) =
+            (shutdown_sender.clone(), Arc::clone(&delayed_frames));
         let (channel, busy) = (channel.clone(), Arc::clone(&busy));
         let is_compacted = Arc::clone(&is_compacted);
         async move {
@@ -319,13 +320,13 @@ async fn hashing_member(source: &Member, held: &Arc<AtomicUsize>) -> String {
             }
             let response = channel.oneshot(request.map(tonic::body::Body::new)).await?;
             if adds_user {
-                leaving.send_replace(true);
+                shutdown_sender.send_replace(true);
                 // Close the listener and the connection before responding.
-                leaving.closed().await;
+                shutdown_sender.closed().await;
             }
             Ok::<_, tonic::transport::Error>(response.map(|body| {
                 StreamBody::new(BodyStream::new(body).then(move |frame| {
-                    held.fetch_add(
+                    delayed_frames.fetch_add(
                         usize::from(has_keys && busy.try_read().is_err()),
                         Ordering::Relaxed,
                     );
@@ -344,19 +345,19 @@ async fn hashing_member(source: &Member, held: &Arc<AtomicUsize>) -> String {
         loop {
             let stream = tokio::select! {
                 Ok((stream, _)) = listener.accept() => stream,
-                _ = left.wait_for(|left| *left) => return drop(listener),
+                _ = shutdown.wait_for(|shutdown| *shutdown) => return drop(listener),
             };
             let service = TowerToHyperService::new(service.clone());
-            let mut left = left.clone();
+            let mut shutdown = shutdown.clone();
             tokio::spawn(async move {
                 let server = auto::Builder::new(TokioExecutor::new());
                 let mut connection = pin!(server.serve_connection(TokioIo::new(stream), service));
                 tokio::select! {
                     _ = connection.as_mut() => return,
-                    _ = left.wait_for(|left| *left) => {}
+                    _ = shutdown.wait_for(|shutdown| *shutdown) => {}
                 }
                 connection.as_mut().graceful_shutdown();
-                drop(left);
+                drop(shutdown);
                 let _ = connection.await;
             });
         }
@@ -369,9 +370,11 @@ async fn hashing_member(source: &Member, held: &Arc<AtomicUsize>) -> String {
 async fn writes_continue_while_an_etcd_member_is_hashing() {
     within(TEST_TIMEOUT, async {
         let source = Member::start(Binary::MetaStore).await;
-        let held = Arc::default();
-        let endpoints =
-            [hashing_member(&source, &held).await, hashing_member(&source, &held).await];
+        let delayed_frames = Arc::default();
+        let endpoints = [
+            hashing_member(&source, &delayed_frames).await,
+            hashing_member(&source, &delayed_frames).await,
+        ];
         let mirror_flag = format!("--mirror-endpoints={}", endpoints.join(","));
         let mut cluster = Cluster::start_with(Binary::MetaStore, 1, &[&mirror_flag]).await;
         cluster.add_member(false).await;
@@ -388,7 +391,7 @@ async fn writes_continue_while_an_etcd_member_is_hashing() {
         }
         let compared = compared.join().unwrap();
         assert!(compared.status.success(), "{compared:?}");
-        assert_eq!(held.load(Ordering::Relaxed), 0, "writes waited for the hash");
+        assert_eq!(delayed_frames.load(Ordering::Relaxed), 0, "writes waited for the hash");
     })
     .await;
 }
@@ -432,7 +435,7 @@ async fn an_interrupted_user_sync_leaves_no_file_behind() {
         let member = &mut cluster.members[0];
         let file = member.data_dir().join("member/source.db");
         assert!(!file.exists());
-        let is_there = |expected: bool| {
+        let check_exists = |expected: bool| {
             let file = &file;
             move || async move {
                 if file.exists() == expected {
@@ -450,7 +453,7 @@ async fn an_interrupted_user_sync_leaves_no_file_behind() {
                 .output()
                 .unwrap();
             assert!(added.status.success(), "{added:?}");
-            eventually("the users are being copied", MIRROR_TIMEOUT, is_there(true)).await;
+            eventually("the users are being copied", MIRROR_TIMEOUT, check_exists(true)).await;
             if user == "bob:bean" {
                 member.kill();
             }
@@ -458,7 +461,7 @@ async fn an_interrupted_user_sync_leaves_no_file_behind() {
             if user == "bob:bean" {
                 member.restart().await;
             }
-            eventually("the file is removed", MIRROR_TIMEOUT, is_there(false)).await;
+            eventually("the file is removed", MIRROR_TIMEOUT, check_exists(false)).await;
         }
     })
     .await;

@@ -85,10 +85,10 @@ fn first_lines(mut child: Child, count: usize) -> Vec<Vec<u8>> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn non_utf8_bytes_are_preserved() {
     let member = Member::start(Binary::MetaStore).await;
-    for (line, input, shown) in STEPS {
+    for (line, input, output) in STEPS {
         assert_eq!(
             run(&member, line, input).escape_ascii().to_string(),
-            shown.escape_ascii().to_string(),
+            output.escape_ascii().to_string(),
             "{}",
             line.escape_ascii()
         );
@@ -98,10 +98,10 @@ async fn non_utf8_bytes_are_preserved() {
     let lease = granted.split(' ').nth(1).unwrap();
     let put = [b"put l\xff x --lease=", lease.as_bytes()].concat();
     assert_eq!(run(&member, &put, b""), b"OK\n");
-    let shown = run(&member, format!("lease timetolive {lease} --keys").as_bytes(), b"");
-    assert!(shown.ends_with(b", attached keys([l\xff])\n"), "{}", shown.escape_ascii());
-    let shown = run(&member, b"lock n\xff printenv ETCD_LOCK_KEY", b"");
-    assert!(shown.starts_with(b"n\xff/"), "{}", shown.escape_ascii());
+    let output = run(&member, format!("lease timetolive {lease} --keys").as_bytes(), b"");
+    assert!(output.ends_with(b", attached keys([l\xff])\n"), "{}", output.escape_ascii());
+    let output = run(&member, b"lock n\xff printenv ETCD_LOCK_KEY", b"");
+    assert!(output.starts_with(b"n\xff/"), "{}", output.escape_ascii());
 
     let event = [&b"PUT"[..], b"l\xff", b"x"];
     let watch = command(&member, b"watch l\xff --rev=1").spawn().unwrap();

@@ -377,12 +377,12 @@ impl Cli {
             self.lease = id.to_owned();
         }
         let code = output.status.code().map_or("signal".into(), |code| code.to_string());
-        let shown = if line.contains("-w protobuf") {
+        let printed = if line.contains("-w protobuf") {
             self.message(line, &output.stdout, &dir)
         } else {
-            self.normalise(line, &stdout, &dir)
+            self.normalize(line, &stdout, &dir)
         };
-        format!("{shown}exit code {code}\n")
+        format!("{printed}exit code {code}\n")
     }
 
     /// Describes a protobuf response: its header revision, and the remaining bytes with IDs and addresses masked.
@@ -400,14 +400,14 @@ impl Cli {
                 Ok(header) if header.member_id == self.member => {
                     format!("the header of revision {}\n", header.revision)
                 }
-                _ => self.normalise(line, &String::from_utf8_lossy(bytes), dir),
+                _ => self.normalize(line, &String::from_utf8_lossy(bytes), dir),
             };
         };
         assert_eq!(header.cluster_id, self.cluster);
         // Lengths depend on IDs and ports. Member list and update responses have the same layout.
         if line.starts_with("member") {
             let decoded = pb::MemberListResponse::decode(bytes).unwrap();
-            return self.normalise(line, &format!("{decoded:?}\n"), dir);
+            return self.normalize(line, &format!("{decoded:?}\n"), dir);
         }
         let mut rest = hex(&bytes[2 + usize::from(bytes[1])..]);
         let lease = u64::from_str_radix(&self.lease, 16).unwrap_or(0);
@@ -429,7 +429,7 @@ impl Cli {
         format!("revision {} {rest}\n", header.revision)
     }
 
-    fn normalise(&self, line: &str, stdout: &str, dir: &str) -> String {
+    fn normalize(&self, line: &str, stdout: &str, dir: &str) -> String {
         let lease = i64::from_str_radix(&self.lease, 16).unwrap_or(0);
         let mut text = stdout
             .replace(&format!("{:x}", self.member), "<member>")
@@ -501,7 +501,6 @@ fn shape(text: &str) -> String {
         let replacement = match character {
             '0'..='9' | 'a'..='f' | '.' => '#',
             'µ' | 'm' | 's' | 'n' if shape.ends_with('#') => continue,
-            ' ' | '─' => character,
             other => other,
         };
         if ['#', ' ', '─'].contains(&replacement) && shape.ends_with(replacement) {
@@ -600,14 +599,14 @@ async fn environment_variables_match_etcdctl() {
                 .spawn()
                 .unwrap();
             let output = wait(child);
-            let shown = String::from_utf8_lossy(&output.stdout);
+            let printed = String::from_utf8_lossy(&output.stdout);
             // Drop our extra line, and the timings.
-            let shown: String = shown
+            let printed: String = printed
                 .lines()
                 .filter(|line| !line.starts_with("metastorectl"))
                 .map(|line| line.split("took").next().unwrap_or_default())
                 .collect();
-            format!("{:?} {shown}", output.status.code())
+            format!("{:?} {printed}", output.status.code())
         });
         if expected != got {
             let _ = writeln!(report, "\n== {variables:?} {line}\netcdctl: {expected}\nours: {got}");
@@ -624,18 +623,18 @@ fn watched_message(binary: &Path, endpoint: &str, key: &str) -> Vec<u8> {
         .spawn()
         .unwrap();
     let mut out = child.stdout.take().unwrap();
-    let (sender, pieces) = std::sync::mpsc::channel();
+    let (sender, chunks) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
-        let mut piece = [0; 1024];
-        while let Ok(length @ 1..) = out.read(&mut piece) {
-            if sender.send(piece[..length].to_vec()).is_err() {
+        let mut chunk = [0; 1024];
+        while let Ok(length @ 1..) = out.read(&mut chunk) {
+            if sender.send(chunk[..length].to_vec()).is_err() {
                 return;
             }
         }
     });
     let mut message = Vec::new();
     loop {
-        message.extend(pieces.recv_timeout(deadline(TIMEOUT)).expect("the event"));
+        message.extend(chunks.recv_timeout(deadline(TIMEOUT)).expect("the event"));
         let decoded = pb::WatchResponse::decode(&message[..]);
         if decoded.is_ok_and(|response| !response.events.is_empty()) {
             break;
@@ -826,29 +825,29 @@ fn flags(help: &str) -> BTreeSet<&str> {
 }
 
 /// Walks the commands of an etcd tool, and records the flags that ours lacks.
-fn compare_commands(etcds: &Path, ours: &Path, command: &[String], missing: &mut Vec<String>) {
-    let theirs = help(etcds, command);
-    let inner: Vec<_> = subcommands(&theirs)
+fn compare_commands(etcd_tool: &Path, ours: &Path, command: &[String], missing: &mut Vec<String>) {
+    let etcd_help = help(etcd_tool, command);
+    let inner: Vec<_> = subcommands(&etcd_help)
         .into_iter()
         // Skip Cobra's built-in commands, and `migrate`, which means something else in our tool (docs/limitations.md).
         .filter(|name| !["help", "completion", "migrate"].contains(&name.as_str()))
         .collect();
     for name in &inner {
         let command = [command, std::slice::from_ref(name)].concat();
-        compare_commands(etcds, ours, &command, missing);
+        compare_commands(etcd_tool, ours, &command, missing);
     }
     if !inner.is_empty() {
         return;
     }
-    let mine = help(ours, command);
+    let our_help = help(ours, command);
     // Accepted but hidden, since they have no effect.
     let hidden = ["help", "timeout", "initial-memory-map-size"];
-    for flag in flags(&theirs).difference(&flags(&mine)) {
+    for flag in flags(&etcd_help).difference(&flags(&our_help)) {
         // A flag is defined at the start of a line. Elsewhere it is only mentioned.
-        let is_own = theirs.lines().any(|line| {
+        let is_defined = etcd_help.lines().any(|line| {
             line.trim_start().trim_start_matches("-w, ").starts_with(&format!("--{flag}"))
         });
-        if is_own && !hidden.contains(flag) {
+        if is_defined && !hidden.contains(flag) {
             missing.push(format!("{} --{flag}", command.join(" ")));
         }
     }
@@ -859,14 +858,14 @@ fn compare_commands(etcds: &Path, ours: &Path, command: &[String], missing: &mut
 fn all_commands_and_flags_of_the_etcd_tools_exist() {
     let mut missing = Vec::new();
     let metastoreutl = metastorectl().with_file_name("metastoreutl");
-    for (etcds, ours) in [(tool("etcdctl"), metastorectl()), (tool("etcdutl"), metastoreutl)] {
-        compare_commands(&etcds, &ours, &[], &mut missing);
+    for (etcd_tool, ours) in [(tool("etcdctl"), metastorectl()), (tool("etcdutl"), metastoreutl)] {
+        compare_commands(&etcd_tool, &ours, &[], &mut missing);
     }
     let options = |binary: &Path| {
         let output = Command::new(binary).arg("options").output().unwrap();
         String::from_utf8(output.stdout).unwrap()
     };
-    let (theirs, mine) = (options(&tool("etcdctl")), options(&metastorectl()));
-    missing.extend(flags(&theirs).difference(&flags(&mine)).map(ToString::to_string));
+    let (etcd_help, our_help) = (options(&tool("etcdctl")), options(&metastorectl()));
+    missing.extend(flags(&etcd_help).difference(&flags(&our_help)).map(ToString::to_string));
     assert_eq!(missing, Vec::<String>::new());
 }

@@ -13,7 +13,7 @@ use serde_json::Value;
 /// Prefixes of metric names in expressions.
 const PREFIXES: &[&str] = &["etcd_", "grpc_", "metastore_", "process_", "os_"];
 
-fn documents() -> PathBuf {
+fn docs_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs")
 }
 
@@ -42,38 +42,38 @@ fn names(expression: &str) -> Vec<String> {
 }
 
 #[track_caller]
-fn assert_metrics_exist(place: &str, expression: &str) {
+fn assert_metrics_exist(location: &str, expression: &str) {
     // Labels whose names look like metric names.
     const LABELS: &[&str] =
         &["grpc_type", "grpc_service", "grpc_method", "grpc_code", "metastore_cluster"];
     // Operator metrics are checked by the operator's tests, archiver metrics by tests/kubernetes/nodes-monitoring.sh.
-    let is_of_members = |name: &String| {
+    let is_server_metric = |name: &String| {
         !["metastore_operator_", "metastore_history_"].iter().any(|prefix| name.starts_with(prefix))
     };
     let series = series();
-    for name in names(expression).into_iter().filter(is_of_members) {
+    for name in names(expression).into_iter().filter(is_server_metric) {
         assert!(
             series.contains(&name) || LABELS.contains(&name.as_str()),
-            "{place}: no server shows {name}: {expression}"
+            "{location}: the server does not export {name}: {expression}"
         );
     }
     let open = expression.matches(['(', '{', '[']).count();
     let closed = expression.matches([')', '}', ']']).count();
-    assert_eq!(open, closed, "{place}: brackets of {expression}");
+    assert_eq!(open, closed, "{location}: brackets of {expression}");
 }
 
 #[test]
 fn alerts_read_metrics_that_exist_and_have_a_runbook() {
-    let path = documents().join("monitoring/rules.yaml");
+    let path = docs_dir().join("monitoring/rules.yaml");
     let text = fs::read_to_string(&path).unwrap();
     let rules: Value = serde_saphyr::from_str(&text).expect("valid YAML");
     let groups = rules["groups"].as_array().expect("groups");
-    let runbooks = fs::read_to_string(documents().join("runbooks.md")).unwrap();
+    let runbooks = fs::read_to_string(docs_dir().join("runbooks.md")).unwrap();
     let runbooks = runbooks.to_lowercase();
     let mut alerts = BTreeSet::new();
     for rule in groups.iter().flat_map(|group| group["rules"].as_array().expect("rules")) {
         let alert = rule["alert"].as_str().expect("a name");
-        assert!(alerts.insert(alert.to_owned()), "{alert} stands twice");
+        assert!(alerts.insert(alert.to_owned()), "{alert} is defined twice");
         assert_metrics_exist(alert, rule["expr"].as_str().expect("an expression"));
         let text_at = |pointer: &str| {
             rule.pointer(pointer)
@@ -102,7 +102,7 @@ fn prometheus_accepts_the_alerts_and_raises_them() {
     ] {
         let output = Command::new(promtool())
             .args(command)
-            .current_dir(documents().join("monitoring"))
+            .current_dir(docs_dir().join("monitoring"))
             .output()
             .unwrap();
         let printed = [output.stdout, output.stderr].concat();
@@ -113,7 +113,7 @@ fn prometheus_accepts_the_alerts_and_raises_them() {
 
 #[test]
 fn the_dashboard_reads_metrics_that_exist() {
-    let path = documents().join("monitoring/dashboard.json");
+    let path = docs_dir().join("monitoring/dashboard.json");
     let text = fs::read_to_string(&path).unwrap();
     let dashboard: Value = serde_json::from_str(&text).expect("valid JSON");
     let mut expressions = 0;
@@ -138,7 +138,7 @@ fn the_dashboard_reads_metrics_that_exist() {
 fn a_rule_test_fires_each_alert() {
     for name in ["rules", "operator-rules"] {
         let read = |suffix: &str| -> Value {
-            let path = documents().join(format!("monitoring/{name}{suffix}"));
+            let path = docs_dir().join(format!("monitoring/{name}{suffix}"));
             serde_saphyr::from_str(&fs::read_to_string(path).unwrap()).unwrap()
         };
         let list = |value: &Value| value.as_array().cloned().unwrap_or_default();

@@ -40,7 +40,6 @@ impl RunningCommand {
         Self { child, lines }
     }
 
-    /// The next line of its output.
     async fn line(&mut self) -> String {
         eventually("the command prints a line", TIMEOUT, || async {
             self.lines.try_recv().map_err(|error| error.to_string())
@@ -105,7 +104,7 @@ async fn running_commands_fail_over() {
     let mut mirroring = RunningCommand::start(&endpoints, &["make-mirror", &destination]);
     // The first event proves that the watch is established.
     let mut number = 0;
-    let seen = loop {
+    let first_line = loop {
         number += 1;
         put(&cluster.members[leader], "a", "before").await;
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -114,7 +113,7 @@ async fn running_commands_fail_over() {
         }
         assert!(number < 300, "the watch sees nothing");
     };
-    assert_eq!(seen, "PUT");
+    assert_eq!(first_line, "PUT");
     cluster.members[lost].kill();
     put(&cluster.members[leader], "a", "meanwhile").await;
     // No event is missed: the value written during the failover arrives.
@@ -161,8 +160,8 @@ async fn reads_are_retried_while_members_restart() {
                         .output()
                         .unwrap();
                     let text = String::from_utf8_lossy(&output.stdout).into_owned();
-                    let problem = String::from_utf8_lossy(&output.stderr).into_owned();
-                    assert_eq!(text, "1\n", "{problem}");
+                    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+                    assert_eq!(text, "1\n", "{stderr}");
                     count += 1;
                 }
                 count
@@ -236,13 +235,13 @@ async fn an_unresponsive_endpoint_is_skipped() {
         opened.map(drop).map_err(|error| error.to_string())
     })
     .await;
-    for silent in [&stopped, &waiting] {
-        let endpoints = format!("{},{}", silent.address(), good.address());
+    for unresponsive in [&stopped, &waiting] {
+        let endpoints = format!("{},{}", unresponsive.address(), good.address());
         for line in ["put a 1", "get a", "lease grant 10"] {
             let output = run(&endpoints, line);
             assert!(output.status.success(), "{line}: {output:?}");
         }
-        let output = run(&silent.address(), "--command-timeout=1s get a");
+        let output = run(&unresponsive.address(), "--command-timeout=1s get a");
         assert_eq!(output.status.code(), Some(1), "{output:?}");
     }
 }
@@ -314,7 +313,7 @@ async fn a_lock_is_lost_when_its_lease_expires() {
     let lease = granted.split(' ').nth(1).unwrap();
     let mut lock = RunningCommand::start(&endpoint, &["lock", "a", "--ttl=5"]);
     let script =
-        "trap 'echo asked; exit 0' TERM; echo runs; for i in $(seq 600); do sleep 0.1; done";
+        "trap 'echo terminated; exit 0' TERM; echo runs; for i in $(seq 600); do sleep 0.1; done";
     let mut command =
         RunningCommand::start(&endpoint, &["lock", "b", "--ttl=5", "--", "sh", "-c", script]);
     let mut alive = RunningCommand::start(&endpoint, &["lease", "keep-alive", lease]);
@@ -326,7 +325,7 @@ async fn a_lock_is_lost_when_its_lease_expires() {
     assert!(lock.is_running() && command.is_running() && alive.is_running());
     member.pause();
     assert_eq!(lock.exit_code().await, Some(1));
-    assert_eq!(command.line().await, "asked");
+    assert_eq!(command.line().await, "terminated");
     assert_eq!(command.exit_code().await, Some(1));
     assert_eq!(alive.exit_code().await, Some(0));
     let last = alive.lines.iter().last().unwrap();

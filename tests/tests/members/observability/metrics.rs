@@ -333,7 +333,7 @@ async fn counter_values_match_etcd() {
                 families.get(name).map_or(0.0, |family| family.samples.values().sum::<f64>())
             };
             match (sum("etcd_cluster_version"), sum("etcd_server_proposals_pending")) {
-                (decided, 0.0) if decided > 0.0 => Ok(families),
+                (version, 0.0) if version > 0.0 => Ok(families),
                 other => Err(format!("{other:?}")),
             }
         })

@@ -106,7 +106,7 @@ struct Received {
 }
 
 impl Received {
-    fn take(&self, request: Bytes) {
+    fn record(&self, request: Bytes) {
         for (_, resource_spans) in fields(request) {
             for (tag, content) in fields(resource_spans) {
                 match tag {
@@ -153,7 +153,7 @@ async fn collector() -> (String, Received) {
                             message.extend_from_slice(&chunk);
                             let _ = body.flow_control().release_capacity(chunk.len());
                         }
-                        shared.take(Bytes::from(message).slice(5..));
+                        shared.record(Bytes::from(message).slice(5..));
                         let head = http::Response::builder()
                             .header("content-type", "application/grpc")
                             .body(())

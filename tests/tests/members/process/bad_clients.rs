@@ -91,7 +91,7 @@ async fn frame_floods_do_not_affect_other_clients() {
         let pings = (0..100_000).map(|_| frame(6, 0, 0, &[7; 8]));
         let settings = (0..100_000).map(|_| frame(4, 0, 0, &[]));
         // CVE-2019-9518: empty frame flood.
-        let nothing =
+        let empty_data =
             std::iter::once(range_headers(1, 4)).chain((0..100_000).map(|_| frame(0, 0, 1, &[])));
         // Many idle streams. An unoptimized build takes about a second to process them.
         let idle = (0..10_000_u32).map(|number| range_headers(number * 2 + 1, 4));
@@ -101,7 +101,7 @@ async fn frame_floods_do_not_affect_other_clients() {
             ("empty continuations", Box::new(empty_continuations)),
             ("pings", Box::new(pings)),
             ("settings", Box::new(settings)),
-            ("empty data", Box::new(nothing)),
+            ("empty data", Box::new(empty_data)),
             ("idle streams", Box::new(idle)),
         ];
         for (name, flood) in floods {
@@ -307,7 +307,7 @@ async fn idle_connections_do_not_exhaust_file_descriptors() {
         let limit = Rlimit { current: limit, maximum: limit };
         prlimit(process, Resource::Nofile, limit).unwrap();
 
-        let silent: Vec<_> = (0..FILES_MAX + 100).map(|_| connect(&member)).collect();
+        let idle: Vec<_> = (0..FILES_MAX + 100).map(|_| connect(&member)).collect();
         eventually("the member has accepted as many connections as it will", TIMEOUT, || async {
             let open = open_files(&member);
             let is_full = open + 5 > FILES_MAX as usize / 2;
@@ -322,7 +322,7 @@ async fn idle_connections_do_not_exhaust_file_descriptors() {
 
         let late = member.client();
         let waiting = tokio::spawn(async move { late.put("a", "3").await });
-        drop(silent);
+        drop(idle);
         waiting.await.unwrap().unwrap();
         assert_eq!(member.try_exit(), None);
     })

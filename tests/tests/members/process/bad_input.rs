@@ -79,7 +79,7 @@ async fn a_variable_and_a_flag_for_one_option_conflict() {
 
 pub fn connect(member: &Member) -> TcpStream {
     let stream = TcpStream::connect(member.address()).unwrap();
-    stream.set_read_timeout(Some(READ_TIMEOUT)).unwrap();
+    stream.set_read_timeout(Some(metastore_tests::deadline(READ_TIMEOUT))).unwrap();
     stream
 }
 
@@ -132,13 +132,10 @@ async fn malformed_http2_does_not_affect_other_clients() {
             // The server may close the connection while we are sending.
             let _ = stream.write_all(attack);
             let _ = stream.shutdown(std::net::Shutdown::Write);
-            let mut response = Vec::new();
-            let start = Instant::now();
-            let ended = stream.read_to_end(&mut response);
-            assert!(
-                start.elapsed() < READ_TIMEOUT || ended.is_err(),
-                "attack {number}: the server never stops sending"
-            );
+            let mut response = stream.take(1 << 20);
+            let error = response.read_to_end(&mut Vec::new()).err().map(|error| error.kind());
+            assert!(response.limit() > 0, "attack {number}: the server never stops sending");
+            assert_ne!(error, Some(std::io::ErrorKind::WouldBlock), "attack {number}: it hangs");
             let (pair, _) = client.get("a").await.unwrap();
             assert_eq!(pair.unwrap().value, "1", "after attack {number}");
         }
@@ -157,8 +154,8 @@ pub fn header(name: &str, value: &str) -> Vec<u8> {
 /// Opens a connection and sends the HTTP/2 preface.
 fn connect_http2(member: &Member) -> TcpStream {
     let mut stream = connect(member);
-    let hello = [PREFACE, &frame(4, 0, 0, &[])].concat();
-    stream.write_all(&hello).unwrap();
+    let preface = [PREFACE, &frame(4, 0, 0, &[])].concat();
+    stream.write_all(&preface).unwrap();
     stream
 }
 
@@ -259,13 +256,13 @@ async fn ten_thousand_idle_connections_are_cheap() {
         let client = member.client();
         client.put("a", "1").await.unwrap();
         let before = super::resident_bytes(&member);
-        let hello = [PREFACE, &frame(4, 0, 0, &[])].concat();
+        let preface = [PREFACE, &frame(4, 0, 0, &[])].concat();
         let mut idle = Vec::new();
         for number in 0..count {
             let mut stream = connect(&member);
             // One in ten sends nothing at all.
             if number % 10 != 0 {
-                stream.write_all(&hello).unwrap();
+                stream.write_all(&preface).unwrap();
             }
             idle.push(stream);
         }

@@ -125,7 +125,7 @@ fn log_files(data: &Path) -> Vec<PathBuf> {
 }
 
 /// Corrupts every log file of a stopped member. It must then either refuse to start or have all its data.
-async fn damaged_logs(damage: fn(&Path)) {
+async fn assert_log_damage_is_rejected_or_harmless(damage: fn(&Path)) {
     const WRITES: usize = 200;
     if subject() == Binary::Etcd {
         return; // etcd continues with what is left, or hangs.
@@ -147,9 +147,7 @@ async fn damaged_logs(damage: fn(&Path)) {
             assert!(!status.success(), "{status}");
             let log = member.log();
             assert!(!log.contains("panicked at"), "it panicked:\n{log}");
-            let words = ["log", "segment", "wal", "checksum", "corrupt", "crc"];
-            let lower = log.to_lowercase();
-            assert!(words.iter().any(|word| lower.contains(word)), "no reason in the log:\n{log}");
+            assert!(log.contains("member/log/"), "the corrupt file is not named:\n{log}");
             return;
         }
         if let Ok((_, revision)) = client.get("k0").await {
@@ -167,7 +165,7 @@ async fn damaged_logs(damage: fn(&Path)) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_truncated_log_is_rejected_or_harmless() {
-    within(damaged_logs(|file| {
+    within(assert_log_damage_is_rejected_or_harmless(|file| {
         // Cut the used part in half. Segments are preallocated with zeros.
         let bytes = std::fs::read(file).unwrap();
         let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |index| index + 1);
@@ -183,12 +181,13 @@ async fn a_truncated_log_is_rejected_or_harmless() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_emptied_log_is_rejected_or_harmless() {
-    within(damaged_logs(|file| std::fs::write(file, b"").unwrap())).await;
+    within(assert_log_damage_is_rejected_or_harmless(|file| std::fs::write(file, b"").unwrap()))
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_garbage_log_is_rejected_or_harmless() {
-    within(damaged_logs(|file| {
+    within(assert_log_damage_is_rejected_or_harmless(|file| {
         let text = "this is not a log\n".repeat(10_000);
         std::fs::write(file, text).unwrap();
     }))
@@ -197,7 +196,7 @@ async fn a_garbage_log_is_rejected_or_harmless() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_flipped_bit_in_the_log_is_rejected_or_harmless() {
-    within(damaged_logs(|file| {
+    within(assert_log_damage_is_rejected_or_harmless(|file| {
         let mut bytes = std::fs::read(file).unwrap();
         let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |index| index + 1);
         if used > 0 {
@@ -210,7 +209,8 @@ async fn a_flipped_bit_in_the_log_is_rejected_or_harmless() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deleted_log_files_are_detected() {
-    within(damaged_logs(|file| std::fs::remove_file(file).unwrap())).await;
+    within(assert_log_damage_is_rejected_or_harmless(|file| std::fs::remove_file(file).unwrap()))
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

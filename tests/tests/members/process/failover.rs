@@ -55,8 +55,8 @@ async fn a_failover_needs_no_new_connection() {
         let mut cluster = behind_relays(subject(), &[]).await;
         block_new_connections(&cluster.relays).await;
         // Transfer leadership more often than there are standby connections.
-        for turn in 0..9 {
-            move_leader(&cluster, turn % 3).await;
+        for round in 0..9 {
+            move_leader(&cluster, round % 3).await;
             for member in &cluster.members {
                 write_through(member, LARGE_BYTES).await;
             }
@@ -130,16 +130,16 @@ async fn a_restarted_member_serves_only_when_it_has_caught_up() {
     within(async {
         let mut cluster = behind_relays(subject(), &[]).await;
         let leader = cluster.leader().await;
-        let behind = (leader + 1) % 3;
-        cluster.members[behind].terminate().await;
+        let lagging = (leader + 1) % 3;
+        cluster.members[lagging].terminate().await;
         let client = cluster.members[leader].client();
         let mut revision = 0;
         for _ in 0..20 {
             revision = client.put("key", vec![b'x'; LARGE_BYTES]).await.unwrap();
         }
-        cluster.relays[behind].set(Link::with_bandwidth(1_000_000));
-        cluster.members[behind].restart().await;
-        let (_, served) = cluster.members[behind].client().get_serializable("key").await.unwrap();
+        cluster.relays[lagging].set(Link::with_bandwidth(1_000_000));
+        cluster.members[lagging].restart().await;
+        let (_, served) = cluster.members[lagging].client().get_serializable("key").await.unwrap();
         assert_eq!(served, revision);
     })
     .await;
@@ -164,19 +164,19 @@ async fn a_member_that_is_catching_up_raises_no_alarm() {
     within(async {
         let mut cluster = behind_relays(Binary::MetaStore, &[]).await;
         let leader = cluster.leader().await;
-        let behind = (leader + 1) % 3;
-        cluster.members[behind].terminate().await;
+        let lagging = (leader + 1) % 3;
+        cluster.members[lagging].terminate().await;
         let mut client = cluster.members[leader].client();
         let mut revision = 0;
         for _ in 0..30 {
             revision = client.put("key", vec![b'x'; LARGE_BYTES]).await.unwrap();
         }
         client.kv.compact(pb::CompactionRequest { revision, physical: true }).await.unwrap();
-        cluster.relays[behind].set(Link::with_bandwidth(2_000_000));
-        cluster.members[behind].add_flag("--quota-backend-bytes=500000");
-        cluster.members[behind].restart().await;
-        cluster.members[behind].wait_until_serving().await;
-        cluster.members[behind].client().put("small", "1").await.unwrap();
+        cluster.relays[lagging].set(Link::with_bandwidth(2_000_000));
+        cluster.members[lagging].add_flag("--quota-backend-bytes=500000");
+        cluster.members[lagging].restart().await;
+        cluster.members[lagging].wait_until_serving().await;
+        cluster.members[lagging].client().put("small", "1").await.unwrap();
         assert_eq!(client.status().await.unwrap().errors, [""; 0]);
     })
     .await;

@@ -23,17 +23,17 @@ async fn write_until_log_is_purged(cluster: &Cluster) {
     let client = leader.client();
     let built = || leader.metric("etcd_debugging_snap_save_total_duration_seconds_count");
     // A snapshot in progress may lack the newest entries, and the log is retained back to the second-to-last snapshot.
-    let enough = built() + 3.0;
-    let begun = Instant::now();
+    let target = built() + 3.0;
+    let started = Instant::now();
     eventually("three snapshots are built", CHANGE_TIMEOUT, || async {
         for _ in 0..10 {
             let put = client.put("key", "value").await;
             put.map_err(|error| error.to_string())?;
         }
         let built = built();
-        (built >= enough && begun.elapsed() > RETRY_INTERVAL)
+        (built >= target && started.elapsed() > RETRY_INTERVAL)
             .then_some(())
-            .ok_or(format!("{built} of {enough}"))
+            .ok_or(format!("{built} of {target}"))
     })
     .await;
 }

@@ -714,8 +714,8 @@ async fn a_call_may_outlast_the_keepalive_interval() {
         let lock = LockRequest { name: "l".into(), lease: 0 };
         let mut direct = LockClient::new(member.client().channel);
         let held = direct.lock(lock.clone()).await.unwrap().into_inner();
-        let mut behind = LockClient::new(proxy.client().channel);
-        let waiting = tokio::spawn(async move { behind.lock(lock).await });
+        let mut proxied = LockClient::new(proxy.client().channel);
+        let waiting = tokio::spawn(async move { proxied.lock(lock).await });
         // A member closes the connection after the third ping that follows the previous one within five seconds.
         tokio::time::sleep(Duration::from_secs(6)).await;
         let key = held.key;
@@ -762,9 +762,9 @@ async fn the_proxy_fails_over_between_members() {
 async fn an_unresponsive_member_blocks_no_call() {
     within(async {
         let good = Member::start(subject()).await;
-        let mut silent = Member::start(subject()).await;
-        silent.pause();
-        let endpoints = format!("{},{}", silent.address(), good.address());
+        let mut paused = Member::start(subject()).await;
+        paused.pause();
+        let endpoints = format!("{},{}", paused.address(), good.address());
         let proxy = Proxy::start(subject(), &endpoints, &[]).await;
         let client = proxy.client();
         for _ in 0..20 {
@@ -785,9 +785,9 @@ async fn proxy_health_and_metrics_match_etcd() {
         let mut descriptions = Vec::new();
         for (proxy, mut member) in pair(&["--enable-pprof"]).await {
             let address = &proxy.address;
-            let (health, itself) =
+            let (health, proxy_health) =
                 (http::get(address, "/health"), http::get(address, "/proxy/health"));
-            for response in [&health, &itself] {
+            for response in [&health, &proxy_health] {
                 assert_eq!(response.status, 200, "{}", response.text());
                 assert_eq!(response.text(), r#"{"health":"true","reason":""}"#);
             }
@@ -804,11 +804,11 @@ async fn proxy_health_and_metrics_match_etcd() {
             assert_eq!(http::get(address, "/debug/pprof/cmdline").status, 200);
             // etcd's proxy keeps internal watches open.
             let is_etcd = descriptions.is_empty() || subject() == Binary::Etcd;
-            let kept = if is_etcd { 2.0 } else { 0.0 };
+            let internal_watchers = if is_etcd { 2.0 } else { 0.0 };
             eventually("the health check's watch is closed", TIMEOUT, || async {
                 let name = "etcd_debugging_mvcc_watcher_total";
                 match metric(&member.address(), "/metrics", name) {
-                    watchers if watchers <= kept => Ok(()),
+                    watchers if watchers <= internal_watchers => Ok(()),
                     watchers => Err(format!("{watchers} watchers")),
                 }
             })
@@ -839,7 +839,7 @@ async fn tls_works_on_both_sides() {
         let issue = |name: &str, common_name: &str| -> CertPair {
             issuer.issue(dir.path(), name, request(common_name))
         };
-        let (server, client, nameless) =
+        let (server, client, without_cn) =
             (issue("server", "server"), issue("client", "client"), issue("nameless", ""));
         let flag = |name: &str, path: &std::path::Path| format!("--{name}={}", path.display());
         let member = MemberBuilder::new(subject())
@@ -858,10 +858,10 @@ async fn tls_works_on_both_sides() {
             flag("trusted-ca-file", &ca),
             format!("--metrics-addr=http://{metrics}"),
         ];
-        let named = [flag("cert", &client.cert), flag("key", &client.key)];
+        let with_cn = [flag("cert", &client.cert), flag("key", &client.key)];
         let endpoint = format!("https://{}", member.address());
         // With a common name in the proxy's certificate, the cluster would treat all clients as that user.
-        let rejected = [&flags[..], &named[..]].concat();
+        let rejected = [&flags[..], &with_cn[..]].concat();
         let rejected: Vec<&str> = rejected.iter().map(String::as_str).collect();
         for binary in [Binary::Etcd, subject()] {
             let mut proxy = Proxy::spawn(binary, &endpoint, &rejected);
@@ -872,7 +872,7 @@ async fn tls_works_on_both_sides() {
             .await;
             assert_eq!(status.code(), Some(1), "{binary:?}");
         }
-        flags.extend([flag("cert", &nameless.cert), flag("key", &nameless.key)]);
+        flags.extend([flag("cert", &without_cn.cert), flag("key", &without_cn.key)]);
         let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
         let proxy = Proxy::spawn(subject(), &endpoint, &flags);
         let config = client_config(&[issuer.pem()], Some(&client));

@@ -1,4 +1,4 @@
-//! How the clients of followers experience the death of the leader.
+//! Writes through followers while the leader is killed.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -28,7 +28,7 @@ async fn writes_through_followers_survive_killing_the_leader() {
                 let (pair, _) = client.get(key).await.unwrap();
                 assert_eq!(pair.unwrap().version, version, "each write is applied exactly once");
             };
-            let end = async {
+            let kill_leader = async {
                 for _ in 0..10 {
                     client.put("some", "").await.unwrap();
                 }
@@ -36,7 +36,7 @@ async fn writes_through_followers_survive_killing_the_leader() {
                 client.put("some", "").await.unwrap();
                 stop.store(true, Ordering::Relaxed);
             };
-            tokio::join!(futures::future::join_all((0..WRITERS).map(write)), end);
+            tokio::join!(futures::future::join_all((0..WRITERS).map(write)), kill_leader);
             cluster.members[leader].restart().await;
         }
         cluster.assert_equal_hashes().await;

@@ -131,11 +131,11 @@ async fn a_lock_held_through_a_follower_survives_leader_faults() {
         let mut locks = LockClient::new(holder.channel.clone());
         locks.lock(lock(1)).await.unwrap();
         let mut held = tokio::spawn(keep_alive(holder.clone(), 1, TTL));
-        let rival = cluster.members[0].client();
-        grant(&rival, 2, 600).await;
-        let mut locks = LockClient::new(rival.channel.clone());
+        let contender = cluster.members[0].client();
+        grant(&contender, 2, 600).await;
+        let mut locks = LockClient::new(contender.channel.clone());
         // As in etcd, waiting for a lock occasionally fails on a leader change.
-        let rival = tokio::spawn(async move {
+        let contender = tokio::spawn(async move {
             while locks.lock(lock(2)).await.is_err() {
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
@@ -165,7 +165,7 @@ async fn a_lock_held_through_a_follower_survives_leader_faults() {
             if let Ok(reason) = tokio::time::timeout(time, &mut held).await {
                 panic!("the lock was given up when the leader was {fault}: {reason:?}");
             }
-            assert!(!rival.is_finished(), "{fault}: two clients hold the lock");
+            assert!(!contender.is_finished(), "{fault}: two clients hold the lock");
             match fault {
                 "killed" => cluster.members[leader].restart().await,
                 "paused" => cluster.members[leader].resume(),
@@ -173,7 +173,7 @@ async fn a_lock_held_through_a_follower_survives_leader_faults() {
             }
         }
         held.abort();
-        let locked = tokio::time::timeout(deadline(CHANGE_TIMEOUT), rival).await;
+        let locked = tokio::time::timeout(deadline(CHANGE_TIMEOUT), contender).await;
         locked.expect("the lease expires").unwrap();
     })
     .await;

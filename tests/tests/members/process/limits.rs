@@ -113,9 +113,9 @@ async fn the_stream_limit_does_not_affect_unary_calls() {
         let (sender, receiver) = mpsc::channel(1);
         sender.send(pb::LeaseKeepAliveRequest { id: 1 }).await.unwrap();
         let mut lease = client.lease.clone();
-        let mut kept =
+        let mut keep_alive_responses =
             lease.lease_keep_alive(ReceiverStream::new(receiver)).await.unwrap().into_inner();
-        kept.next().await.unwrap().unwrap();
+        keep_alive_responses.next().await.unwrap().unwrap();
         let rejected = keep_alive(&member.client()).await.unwrap_err();
         assert_eq!(rejected.message(), "etcdserver: too many requests");
         let mut snapshot = client.maintenance.clone();
@@ -123,7 +123,7 @@ async fn the_stream_limit_does_not_affect_unary_calls() {
         assert_eq!(rejected.message(), "etcdserver: too many requests");
         client.put("a", "1").await.unwrap();
         client.get("a").await.unwrap();
-        drop((sender, kept));
+        drop((sender, keep_alive_responses));
         eventually("a stream is free again", TIMEOUT, || {
             let mut snapshot = client.maintenance.clone();
             async move {

@@ -309,14 +309,14 @@ async fn a_second_voter_is_added_before_it_runs() {
             let (before, _) = second.get("before").await.unwrap();
             assert!(before.is_some(), "{binary:?}");
             if binary == Binary::MetaStore {
-                let votes = "the new member has caught up and is now a voter";
-                wait_for_log(&cluster.members[0], 1, &[votes]).await;
+                let promoted = "the new member has caught up and is now a voter";
+                wait_for_log(&cluster.members[0], 1, &[promoted]).await;
             }
             // The new member is a voter, so there is no quorum without it.
             cluster.members[1].kill();
             let put = client.put("alone", "1");
-            let alone = tokio::time::timeout(deadline(Duration::from_secs(3)), put).await;
-            assert!(!matches!(alone, Ok(Ok(_))), "{binary:?} needs no second vote");
+            let without_quorum = tokio::time::timeout(deadline(Duration::from_secs(3)), put).await;
+            assert!(!matches!(without_quorum, Ok(Ok(_))), "{binary:?} needs no second vote");
             cluster.members[1].restart().await;
             eventually("both work again", CHANGE_TIMEOUT, || async {
                 client.put("a", "2").await.map_err(|error| error.to_string())
@@ -510,7 +510,7 @@ async fn a_membership_change_succeeds_despite_a_lost_response() {
         let leader = cluster.leader().await;
         let members = &cluster.members;
         let (follower, on_leader) = (members[(leader + 1) % 3].client(), members[leader].client());
-        let count = |expected: usize| {
+        let wait_for_member_count = |expected: usize| {
             let on_leader = on_leader.clone();
             async move {
                 eventually("the leader has applied the change", CHANGE_TIMEOUT, || async {
@@ -542,15 +542,15 @@ async fn a_membership_change_succeeds_despite_a_lost_response() {
             let removed = removed.expect("the member was removed").into_inner();
             assert_eq!(removed.members.len(), 3);
         };
-        let repair = async {
+        let heal = async {
             for expected in [4, 3] {
-                count(expected).await;
+                wait_for_member_count(expected).await;
                 // Long enough for the follower to drop the connection.
                 tokio::time::sleep(Duration::from_secs(2)).await;
                 relay.set(Link::default());
             }
         };
-        tokio::join!(change, repair);
+        tokio::join!(change, heal);
     })
     .await;
 }

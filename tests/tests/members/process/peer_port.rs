@@ -9,7 +9,7 @@ use metastore_consensus::PEER_MAGIC;
 use metastore_consensus::testing::put_frame;
 use metastore_proto::etcdserverpb as pb;
 use metastore_proto::internal::{Command, command::Request};
-use metastore_proto::peer::call_response::Result as peer_result;
+use metastore_proto::peer::call_response::Result as CallResult;
 use metastore_proto::peer::{CallRequest, CallResponse, Channel, Hello, Rejection, Welcome};
 use metastore_tests::{Binary, Client, Member, deadline};
 use prost::Message;
@@ -17,17 +17,15 @@ use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit, setrlimit};
 
 use super::within;
 
-/// Timeout for a response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Members time out a connection attempt after one second.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(1);
 /// More than the limit on pending handshakes.
-const SILENT_CONNECTIONS: usize = 1100;
+const IDLE_CONNECTIONS: usize = 1100;
 /// A low open file limit, as in some containers.
 const FILES_MAX: u64 = 400;
 /// The method number of `Propose`.
 const PROPOSE: u32 = 17;
-/// An ID that no member has.
 const UNKNOWN_MEMBER_ID: u64 = 7;
 
 /// A peer connection from a non-member that has learned the cluster and member IDs.
@@ -38,15 +36,15 @@ impl RoguePeer {
         Self::handshake_via(&member.client(), member, channel).await
     }
 
-    /// Like [`Self::greet`], but gets the IDs through an existing client.
+    /// Like [`Self::handshake`], but gets the IDs through an existing client.
     async fn handshake_via(client: &Client, member: &Member, channel: Channel) -> Self {
         let header = client.status().await.unwrap().header.unwrap();
         let stream = TcpStream::connect(member.builder().peer_address()).unwrap();
         let limit = Some(deadline(RESPONSE_TIMEOUT));
         stream.set_read_timeout(limit).unwrap();
-        let mut outsider = Self(stream);
-        outsider.0.write_all(PEER_MAGIC).unwrap();
-        let welcome: Welcome = outsider.call(&Hello {
+        let mut rogue = Self(stream);
+        rogue.0.write_all(PEER_MAGIC).unwrap();
+        let welcome: Welcome = rogue.call(&Hello {
             protocol: 1,
             cluster_id: header.cluster_id,
             sender: UNKNOWN_MEMBER_ID,
@@ -54,10 +52,10 @@ impl RoguePeer {
             channel: channel.into(),
         });
         assert_eq!(welcome.rejection(), Rejection::Accepted, "{}", welcome.reason);
-        outsider
+        rogue
     }
 
-    fn call<A: Message + Default>(&mut self, request: &impl Message) -> A {
+    fn call<R: Message + Default>(&mut self, request: &impl Message) -> R {
         let mut frame = BytesMut::new();
         put_frame(&mut frame, request);
         self.0.write_all(&frame).unwrap();
@@ -66,7 +64,7 @@ impl RoguePeer {
         let length = u32::from_le_bytes([head[0], head[1], head[2], head[3]]);
         let mut response = vec![0; length.try_into().unwrap()];
         self.0.read_exact(&mut response).unwrap();
-        A::decode(&response[..]).unwrap()
+        R::decode(&response[..]).unwrap()
     }
 
     fn propose(&mut self, term: u64, command: &[u8]) -> CallResponse {
@@ -93,15 +91,15 @@ async fn an_invalid_proposal_does_not_reach_the_log() {
         let for_another_keyspace = Command { keyspace: 7, ..put.clone() };
         // Field 59: a request type from a future version.
         let unknown = [0xda, 0x03, 0x00];
-        let mut outsider = RoguePeer::handshake(&member, Channel::Application).await;
+        let mut rogue = RoguePeer::handshake(&member, Channel::Application).await;
         for command in [&[0xff][..], &for_another_keyspace.encode_to_vec(), &unknown, &[]] {
-            let response = outsider.propose(term, command).result;
-            let rejected = matches!(response, Some(peer_result::Error(_)));
+            let response = rogue.propose(term, command).result;
+            let rejected = matches!(response, Some(CallResult::Error(_)));
             assert!(rejected, "{command:?}: {response:?}");
             client.put("b", "1").await.unwrap();
         }
-        let accepted = outsider.propose(term, &put.encode_to_vec()).result;
-        assert_eq!(accepted, Some(peer_result::Body(Bytes::from_static(&[1]))));
+        let accepted = rogue.propose(term, &put.encode_to_vec()).result;
+        assert_eq!(accepted, Some(CallResult::Body(Bytes::from_static(&[1]))));
         assert!(client.get("a").await.unwrap().0.is_some());
         member.assert_log_is_clean();
     })
@@ -122,13 +120,13 @@ async fn idle_connections_do_not_lock_out_peers() {
             let limit = Rlimit { current: files_max, maximum: files_max };
             prlimit(process, Resource::Nofile, limit).unwrap();
             let address = member.builder().peer_address();
-            let silent: Vec<_> =
-                (0..SILENT_CONNECTIONS).map(|_| TcpStream::connect(&address).unwrap()).collect();
+            let idle: Vec<_> =
+                (0..IDLE_CONNECTIONS).map(|_| TcpStream::connect(&address).unwrap()).collect();
             let started = Instant::now();
             RoguePeer::handshake_via(&client, &member, Channel::Control).await;
             let duration = started.elapsed();
             assert!(duration < deadline(HANDSHAKE_TIMEOUT), "it took {duration:?}");
-            drop(silent);
+            drop(idle);
         }
     })
     .await;

@@ -445,7 +445,7 @@ async fn a_member_that_has_lost_its_tail_elects_no_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_old_copy_of_a_directory_catches_up() {
+async fn a_stale_data_directory_catches_up() {
     within(async {
         let mut cluster = filled_cluster(&[]).await;
         let leader = cluster.leader().await;
@@ -460,7 +460,7 @@ async fn an_old_copy_of_a_directory_catches_up() {
         fs::remove_dir_all(&data).unwrap();
         copy(backup.path(), &data);
         cluster.members[victim].restart().await;
-        assert_heals(&cluster.members[victim], "old copy").await;
+        assert_heals(&cluster.members[victim], "stale data directory").await;
         assert!(cluster.members[victim].log().contains("has lost log entries"));
         // The repaired member counts towards the quorum again.
         cluster.members[third].kill();
@@ -471,7 +471,7 @@ async fn an_old_copy_of_a_directory_catches_up() {
 
 /// No member can detect this stale copy of the data directory. The write is lost, but not silently.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_stops_if_an_old_copy_has_elected_a_leader_without_its_write() {
+async fn a_member_stops_if_a_stale_peer_has_elected_a_leader_without_its_write() {
     within(async {
         let mut cluster = filled_cluster(&[]).await;
         let leader = cluster.leader().await;
@@ -491,7 +491,9 @@ async fn a_member_stops_if_an_old_copy_has_elected_a_leader_without_its_write() 
         cluster.members[lagging].restart().await;
         let former = &mut cluster.members[leader];
         former.respawn();
-        assert!(!former.wait_for_exit("its history is contradicted", TIMEOUT).await.success());
+        assert!(
+            !former.wait_for_exit("its log conflicts with the leader's", TIMEOUT).await.success()
+        );
         assert!(former.log().contains("members have lost synced data"));
         assert!(!former.log().contains("ready to serve"));
     })
@@ -509,7 +511,8 @@ async fn an_empty_directory_is_refused_or_catches_up() {
         cluster.members[victim].kill();
         fs::remove_dir_all(&data).unwrap();
         cluster.members[victim].respawn();
-        let status = cluster.members[victim].wait_for_exit("the others know it", TIMEOUT).await;
+        let status =
+            cluster.members[victim].wait_for_exit("it was already bootstrapped", TIMEOUT).await;
         assert!(!status.success());
         assert!(cluster.members[victim].log().contains("has already been bootstrapped"));
 
@@ -580,8 +583,9 @@ pub(crate) async fn corrupt_member() -> Member {
 }
 
 async fn single_member(flags: &[&str]) -> Member {
-    let builder =
-        flags.iter().fold(MemberBuilder::new(Binary::MetaStore), |item, flag| item.flag(*flag));
+    let builder = flags
+        .iter()
+        .fold(MemberBuilder::new(Binary::MetaStore), |builder, flag| builder.flag(*flag));
     let member = builder.start().await;
     fill(&member).await;
     member
@@ -739,8 +743,11 @@ async fn wrong_options_are_not_mistaken_for_corruption() {
             (&[&*wal_directory, "--engine=memory"], "start with --engine=rocksdb"),
         ] {
             let builder = MemberBuilder::new(Binary::MetaStore).data_dir(member.data_dir());
-            let (status, log) =
-                flags.iter().fold(builder, |item, flag| item.flag(*flag)).run_until_exit().await;
+            let (status, log) = flags
+                .iter()
+                .fold(builder, |builder, flag| builder.flag(*flag))
+                .run_until_exit()
+                .await;
             assert!(!status.success() && log.contains(advice), "{log}");
         }
         member.restart().await;

@@ -94,19 +94,19 @@ async fn an_event_is_not_blocked_by_lists_on_its_connection() {
             }
 
             let read_bytes = Arc::new(AtomicUsize::new(0));
-            let all_have_begun = Arc::new(Barrier::new(READERS + 1));
+            let all_started = Arc::new(Barrier::new(READERS + 1));
             for mut list in lists {
                 let read_bytes = Arc::clone(&read_bytes);
-                let all_have_begun = Arc::clone(&all_have_begun);
+                let all_started = Arc::clone(&all_started);
                 tokio::spawn(async move {
                     next(&mut list).await;
-                    tokio::spawn(async move { all_have_begun.wait().await });
+                    tokio::spawn(async move { all_started.wait().await });
                     while let Some(bytes) = next(&mut list).await {
                         read_bytes.fetch_add(bytes, Ordering::Relaxed);
                     }
                 });
             }
-            all_have_begun.wait().await;
+            all_started.wait().await;
             other.put("watched", "x").await.unwrap();
             let put = read_bytes.load(Ordering::Relaxed);
             next(&mut watch).await.unwrap();

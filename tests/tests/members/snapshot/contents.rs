@@ -54,15 +54,11 @@ pub async fn fill(client: &Client) {
     put(client, "leased/b".into(), "moved".into(), 0).await;
     delete(client, "key/010", "key/020").await;
     put(client, "key/015".into(), "again".into(), 0).await;
-    let deleted_at = put_revision(client).await;
+    let before_delete = client.put("marker", "").await.unwrap();
     delete(client, "key/050", "").await;
     // Leave a tombstone at exactly the compact revision.
-    compact(client, deleted_at + 1).await;
+    compact(client, before_delete + 1).await;
     delete(client, "key/060", "key/070").await;
     put(client, "key/065".into(), "after the compaction".into(), 0).await;
     put(client, "large".into(), "small".into(), i64::MAX).await;
-}
-
-async fn put_revision(client: &Client) -> i64 {
-    client.put("marker", "").await.unwrap()
 }

@@ -20,17 +20,16 @@ const GROWTH_BYTES_MAX: u64 = 40 << 20;
 
 /// The memory limit for a process that reads a snapshot: the server's baseline plus less than [`BYTES_DEFAULT`].
 const READER_BYTES_MAX: u64 = 200 << 20;
-/// How often memory use is sampled.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Returns the anonymous resident memory of a member, which excludes mapped files.
 fn resident_bytes(member: &Member) -> u64 {
-    bytes_of_process(member.process_id().expect("the member is running"))
+    process_resident_bytes(member.process_id().expect("the member is running"))
         .expect("the member is running")
 }
 
 /// Like [`resident_bytes`], by process ID. Returns `None` once the process has exited.
-fn bytes_of_process(id: u32) -> Option<u64> {
+fn process_resident_bytes(id: u32) -> Option<u64> {
     let status = std::fs::read_to_string(format!("/proc/{id}/status")).ok()?;
     let line = status.lines().find(|line| line.starts_with("RssAnon:"))?;
     let kibibytes: u64 = line.split_whitespace().nth(1)?.parse().ok()?;
@@ -50,7 +49,7 @@ impl MemorySampler {
         let sampler = std::thread::spawn(move || {
             let mut peak = 0;
             while !stopped.load(Ordering::Relaxed)
-                && let Some(bytes) = bytes_of_process(process)
+                && let Some(bytes) = process_resident_bytes(process)
             {
                 peak = peak.max(bytes);
                 std::thread::sleep(SAMPLE_INTERVAL);
@@ -115,15 +114,15 @@ async fn a_snapshot_uses_little_memory_and_does_not_block_writes() {
             }
         }
         peak = peak.max(resident_bytes(&member));
-        let grown = peak - before;
+        let growth = peak - before;
         println!(
-            "snapshot of {received} bytes in {:?}: {before} bytes of memory before, {grown} more meanwhile",
+            "snapshot of {received} bytes in {:?}: {before} bytes of memory before, {growth} more meanwhile",
             started.elapsed()
         );
         assert!(received > bytes, "the snapshot contains all data");
         assert!(
-            grown < GROWTH_BYTES_MAX,
-            "the snapshot of {received} bytes took {grown} bytes of memory"
+            growth < GROWTH_BYTES_MAX,
+            "the snapshot of {received} bytes took {growth} bytes of memory"
         );
     })
     .await;

@@ -84,10 +84,10 @@ async fn bump_revision_matches_etcdutl() {
             restored.restart().await;
             assert_eq!(Digest::of(&restored.client()).await, expected, "{engine}");
         }
-        let alone =
+        let bump_only =
             try_run(&metastoreutl(), &["snapshot", "restore", text(&file), "--bump-revision=1"]);
-        assert!(!alone.success);
-        assert!(alone.stderr.contains("--mark-compacted required"));
+        assert!(!bump_only.success);
+        assert!(bump_only.stderr.contains("--mark-compacted required"));
     })
     .await;
 }
@@ -149,8 +149,8 @@ async fn inspect_and_verify_work_on_stopped_members() {
             if engine == "rocksdb" {
                 assert_eq!(inspected["revision"], header.revision);
                 let hash = run(&metastoreutl(), &["hashkv", text(ours.data_dir())]);
-                let of_file = run(&metastoreutl(), &["hashkv", text(&file)]);
-                assert_eq!(hash, of_file);
+                let file_hash = run(&metastoreutl(), &["hashkv", text(&file)]);
+                assert_eq!(hash, file_hash);
             }
             for path in [ours.data_dir(), &file] {
                 let verified = run(&metastoreutl(), &["verify", text(path)]);
@@ -275,8 +275,8 @@ async fn a_database_with_flipped_bits_is_imported_or_rejected() {
         }
         std::fs::write(&database, &foreign).unwrap();
         assert!(!check("a foreign database"));
-        for nothing in [&b""[..], b"hello", &[0; 65536], &[0xff; 65536]] {
-            std::fs::write(&database, nothing).unwrap();
+        for garbage in [&b""[..], b"hello", &[0; 65536], &[0xff; 65536]] {
+            std::fs::write(&database, garbage).unwrap();
             assert!(!check("no database"));
         }
         let mut rejected = 0;

@@ -64,7 +64,7 @@ async fn a_member_serves_a_snapshot_without_a_quorum() {
             let client = member.client();
             eventually("the member has applied the put", Duration::from_secs(20), || async {
                 match client.get_serializable("a").await {
-                    Ok((_, seen)) if seen >= revision => Ok(()),
+                    Ok((_, applied)) if applied >= revision => Ok(()),
                     other => Err(format!("{other:?}")),
                 }
             })
@@ -72,7 +72,7 @@ async fn a_member_serves_a_snapshot_without_a_quorum() {
         }
         cluster.members[1].kill();
         cluster.members[2].kill();
-        let file = dir.path("alone.db");
+        let file = dir.path("no-quorum.db");
         save(&cluster.members[0], &file);
         let status = run(&tool("etcdutl"), &["snapshot", "status", text(&file), "-w", "json"]);
         let status: serde_json::Value = serde_json::from_str(&status).unwrap();

@@ -124,7 +124,7 @@ async fn etcdctl_certificate_auth_matches_etcd() {
                 .map(|member| {
                     let ca = Some(certificates.ca.as_path());
                     let output = etcdctl(&member.endpoint(), ca, Some(pair), line);
-                    let text = texts(&output)
+                    let text = combined_output(&output)
                         .lines()
                         .filter(|line| !line.starts_with("{\"level\""))
                         .filter(|_| line != "member list" || !output.status.success())
@@ -149,7 +149,7 @@ async fn etcdctl_certificate_auth_matches_etcd() {
     let alice = Some(&users[1].1);
     let ca = Some(certificates.ca.as_path());
     let got = etcdctl(&members[1].endpoint(), ca, alice, "get r");
-    assert_eq!(texts(&got), "r\nw\n");
+    assert_eq!(combined_output(&got), "r\nw\n");
 }
 
 #[tokio::test]
@@ -161,29 +161,29 @@ async fn the_gateway_rejects_certificates_with_a_common_name_like_etcd() {
     for member in &members {
         add_users(member, &certificates, &root).await;
     }
-    let nameless = certificates.issuer.issue(certificates.path(), "nameless", request(""));
+    let without_cn = certificates.issuer.issue(certificates.path(), "nameless", request(""));
     let issuer = certificates.issuer.pem();
-    let named = client_config(&[issuer], Some(&certificates.client("alice")));
-    let nameless = client_config(&[issuer], Some(&nameless));
+    let with_cn = client_config(&[issuer], Some(&certificates.client("alice")));
+    let without_cn = client_config(&[issuer], Some(&without_cn));
     let read = r#"{"key":"cg=="}"#;
     let accept = ("Accept", "*/*");
     let mut tokens = Vec::new();
     for member in &members {
         let login = r#"{"name":"root","password":"rootpw"}"#;
         let address = member.address();
-        let response = post(&address, "/v3/auth/authenticate", &[accept], login, &nameless).await;
+        let response = post(&address, "/v3/auth/authenticate", &[accept], login, &without_cn).await;
         let token = response
             .split_once("\"token\":\"")
             .and_then(|(_, rest)| rest.split('"').next())
             .unwrap_or_else(|| panic!("{response}"));
         tokens.push(token.to_owned());
     }
-    let mut seen = Vec::new();
+    let mut transcripts = Vec::new();
     for (member, token) in members.iter().zip(&tokens) {
         let address = member.address();
         let token = ("Authorization", token.as_str());
         let mut responses = Vec::new();
-        for config in [&named, &nameless] {
+        for config in [&with_cn, &without_cn] {
             for (path, headers, body) in [
                 ("/v3/kv/range", &[accept][..], read),
                 ("/v3/kv/range", &[accept, token][..], read),
@@ -200,11 +200,11 @@ async fn the_gateway_rejects_certificates_with_a_common_name_like_etcd() {
                 responses.push(format!("{path} {headers:?} -> {}", normalize(&response)));
             }
         }
-        seen.push(responses.join("\n").replace(token.1, "TOKEN"));
+        transcripts.push(responses.join("\n").replace(token.1, "TOKEN"));
     }
-    assert_eq!(seen[1], seen[0], "ours (left), etcd's (right)");
-    assert!(seen[1].contains("will be ignored and not used"), "{}", seen[1]);
-    assert!(seen[1].contains("\"kvs\":[{\"key\":\"cg==\""), "{}", seen[1]);
+    assert_eq!(transcripts[1], transcripts[0], "ours (left), etcd's (right)");
+    assert!(transcripts[1].contains("will be ignored and not used"), "{}", transcripts[1]);
+    assert!(transcripts[1].contains("\"kvs\":[{\"key\":\"cg==\""), "{}", transcripts[1]);
 }
 
 /// The HTTP API takes the user from the client certificate.

@@ -9,7 +9,7 @@ use metastore_tests::{Binary, Member, MemberBuilder, deadline, eventually};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::{Certificates, TIMEOUT, assert_ok, etcdctl, http_get, logged, texts};
+use super::{Certificates, TIMEOUT, assert_ok, combined_output, etcdctl, http_get, wait_for_log};
 
 #[tokio::test]
 #[ignore = "needs external tools"]
@@ -23,14 +23,14 @@ async fn one_address_serves_tls_and_plain_text() {
         .flag(format!("--advertise-client-urls={urls}"))
         .start()
         .await;
-    logged(&member, &["serving client traffic securely", &address]).await;
-    logged(&member, &["serving client traffic insecurely", &address]).await;
+    wait_for_log(&member, &["serving client traffic securely", &address]).await;
+    wait_for_log(&member, &["serving client traffic insecurely", &address]).await;
     let plain = format!("http://{address}");
     let secure = format!("https://{address}");
     let ca = Some(certificates.ca.as_path());
     assert_ok(&etcdctl(&plain, None, None, "put a plain"));
     let got = etcdctl(&secure, ca, None, "get a");
-    assert_eq!(texts(&got), "a\nplain\n");
+    assert_eq!(combined_output(&got), "a\nplain\n");
     let tls = client_config(&[certificates.issuer.pem()], None);
     for tls in [None, Some(tls)] {
         let version = http_get(&address, "/version", tls).await;
@@ -57,8 +57,8 @@ async fn http_can_use_a_separate_port() {
         } else {
             (None, None)
         };
-        logged(&member, &["serving client traffic", "\"traffic\":\"grpc\""]).await;
-        logged(&member, &["serving client traffic", "\"traffic\":\"http\""]).await;
+        wait_for_log(&member, &["serving client traffic", "\"traffic\":\"grpc\""]).await;
+        wait_for_log(&member, &["serving client traffic", "\"traffic\":\"http\""]).await;
         let version = http_get(&http, "/version", tls.clone()).await;
         assert!(version.contains("\"etcdserver\""), "{version}");
         let on_grpc = http_get(&member.address(), "/version", tls).await;
@@ -119,7 +119,7 @@ async fn clients_connect_over_unix_sockets() {
     assert_ok(&etcdctl(&plain, None, None, "put a b"));
     let ca = Some(certificates.ca.as_path());
     let got = etcdctl(&secure, ca, None, "get a");
-    assert_eq!(texts(&got), "a\nb\n");
+    assert_eq!(combined_output(&got), "a\nb\n");
     drop(member);
 }
 
@@ -150,7 +150,7 @@ async fn peers_connect_over_unix_sockets() {
 async fn port_0_picks_and_logs_a_port() {
     let member =
         MemberBuilder::new(subject()).flag("--listen-client-urls=http://127.0.0.1:0").start().await;
-    let line = logged(&member, &["serving client traffic insecurely"]).await;
+    let line = wait_for_log(&member, &["serving client traffic insecurely"]).await;
     let line: serde_json::Value = serde_json::from_str(&line).unwrap();
     let address = line["address"].as_str().unwrap().to_owned();
     assert!(!address.ends_with(":0"), "{address}");
@@ -260,18 +260,12 @@ async fn a_header_bomb_is_harmless() {
     frame.extend(block);
     // The server may hang up before it has read everything.
     let _ = stream.write_all(&frame).await;
-    let mut bytes = vec![0; 1024];
     let response = tokio::time::timeout(deadline(TIMEOUT), async {
-        loop {
-            match stream.read(&mut bytes).await {
-                Ok(read) if read > 0 && !contains(&bytes[..read], b":status") => {
-                    // RST_STREAM, GOAWAY, or HEADERS with an error.
-                    if bytes[..read].windows(4).any(|head| matches!(head[3], 3 | 7 | 1)) {
-                        return;
-                    }
-                }
-                _ => return,
-            }
+        // Skip frames until the connection closes, or HEADERS, RST_STREAM or GOAWAY arrives.
+        let mut header = [0; 9];
+        while stream.read_exact(&mut header).await.is_ok() && !matches!(header[3], 1 | 3 | 7) {
+            let length = u16::from_be_bytes([header[1], header[2]]);
+            let _ = stream.read_exact(&mut vec![0; length.into()]).await;
         }
     })
     .await;
@@ -301,7 +295,7 @@ async fn reset_connections_are_logged_with_the_client_address() {
             let client_address = stream.local_addr().unwrap().to_string();
             stream.set_zero_linger().unwrap();
             drop(stream);
-            logged(&member, &[&message, &client_address, "connection reset by peer"]).await;
+            wait_for_log(&member, &[&message, &client_address, "connection reset by peer"]).await;
         }
     }
 }

@@ -8,7 +8,7 @@ use metastore_tests::{Binary, Member, MemberBuilder};
 use tempfile::TempDir;
 
 use super::peers::{assert_replicates, start_three};
-use super::{assert_ok, etcdctl, logged, texts};
+use super::{assert_ok, combined_output, etcdctl, wait_for_log};
 
 /// Shell functions for the commands below. Certificates use the key `key.pem` unless they specify another.
 const FUNCTIONS: &str = r#"
@@ -17,7 +17,7 @@ exec 2>errors
 key=key issuer_key=key
 make_key() { openssl genpkey -algorithm "$2" ${3:+-pkeyopt "$3"} -out "$1.pem"; }
 # A self-signed certificate: name, options of `openssl req`.
-authority() {
+make_ca() {
   openssl req -x509 -new -key "$key.pem" -subj "/CN=$1" -days 9 -out "$1.pem" "${@:2}"
 }
 # A certificate: name, CA, extensions (none: version 1), options of `openssl x509`.
@@ -32,28 +32,28 @@ sign() {
 /// Creates the CAs. Those whose names start with `ca` go into `--trusted-ca-file`.
 const CREATE_CAS: &str = r"
 make_key key EC ec_paramgen_curve:P-256
-make_key stranger EC ec_paramgen_curve:P-256
+make_key untrusted-key EC ec_paramgen_curve:P-256
 make_key rsa RSA rsa_keygen_bits:2048
-authority ca
-key=rsa authority ca-rsa
-authority ca-names -addext 'nameConstraints=critical,permitted;DNS:example,excluded;DNS:bad.example,excluded;IP:10.0.0.0/255.0.0.0'
-authority ca-end -addext 'basicConstraints=critical,CA:TRUE,pathlen:0'
+make_ca ca
+key=rsa make_ca ca-rsa
+make_ca ca-names -addext 'nameConstraints=critical,permitted;DNS:example,excluded;DNS:bad.example,excluded;IP:10.0.0.0/255.0.0.0'
+make_ca ca-pathlen-0 -addext 'basicConstraints=critical,CA:TRUE,pathlen:0'
 sign ca-v1 ca
 sign ca-no-signing ca 'basicConstraints=CA:TRUE\nkeyUsage=digitalSignature'
-authority ca-itself -addext 'basicConstraints=CA:FALSE'
-key=stranger authority other
+make_ca ca-self-signed-leaf -addext 'basicConstraints=CA:FALSE'
+key=untrusted-key make_ca other
 cat ca*.pem >trusted
-sign between ca 'basicConstraints=CA:TRUE'
-sign between-v1 ca
-sign between-leaf ca 'basicConstraints=CA:FALSE'
-sign between-servers ca 'basicConstraints=CA:TRUE\nextendedKeyUsage=serverAuth'
-sign between-end ca-end 'basicConstraints=CA:TRUE'
+sign intermediate ca 'basicConstraints=CA:TRUE'
+sign intermediate-v1 ca
+sign intermediate-leaf ca 'basicConstraints=CA:FALSE'
+sign intermediate-servers ca 'basicConstraints=CA:TRUE\nextendedKeyUsage=serverAuth'
+sign intermediate-pathlen-0 ca-pathlen-0 'basicConstraints=CA:TRUE'
 ";
 
 /// Client certificates: name, whether it is accepted, and the commands that create it.
 const CLIENTS: &[(&str, bool, &str)] = &[
     ("version-1", true, "sign $name ca"),
-    ("authority", true, "sign $name ca basicConstraints=critical,CA:TRUE"),
+    ("is-ca", true, "sign $name ca basicConstraints=critical,CA:TRUE"),
     ("any-usage", true, "sign $name ca extendedKeyUsage=anyExtendedKeyUsage"),
     ("client-usage", true, "sign $name ca extendedKeyUsage=clientAuth"),
     ("server-usage", false, "sign $name ca extendedKeyUsage=serverAuth"),
@@ -93,15 +93,15 @@ const CLIENTS: &[(&str, bool, &str)] = &[
     (
         "wrong-key",
         false,
-        "cp ca.pem ca.kept; key=stranger authority ca; mv ca.pem namesake.pem; mv ca.kept ca.pem; \
-      issuer_key=stranger sign $name namesake",
+        "cp ca.pem ca.kept; key=untrusted-key make_ca ca; mv ca.pem same-name.pem; mv ca.kept ca.pem; \
+      issuer_key=untrusted-key sign $name same-name",
     ),
-    ("strange", false, "issuer_key=stranger sign $name other"),
+    ("unknown-issuer", false, "issuer_key=untrusted-key sign $name other"),
     ("negative-serial", false, "serial=-5 sign $name ca"),
-    ("of-version-1", true, "sign $name ca-v1"),
-    ("of-no-signer", false, "sign $name ca-no-signing"),
-    ("itself", true, "cp ca-itself.pem $name.pem"),
-    ("of-itself", false, "sign $name ca-itself"),
+    ("issuer-version-1", true, "sign $name ca-v1"),
+    ("issuer-cannot-sign", false, "sign $name ca-no-signing"),
+    ("trusted-leaf", true, "cp ca-self-signed-leaf.pem $name.pem"),
+    ("issued-by-leaf", false, "sign $name ca-self-signed-leaf"),
     ("good-name", true, "sign $name ca-names subjectAltName=DNS:a.example"),
     ("wildcard-name", false, "sign $name ca-names subjectAltName=DNS:*.example"),
     ("excluded-name", false, "sign $name ca-names subjectAltName=DNS:a.bad.example"),
@@ -111,13 +111,21 @@ const CLIENTS: &[(&str, bool, &str)] = &[
     ("uri", true, "sign $name ca-names subjectAltName=URI:spiffe://cluster/x"),
     ("uri-without-host", false, "sign $name ca-names subjectAltName=URI:urn:x"),
     ("no-name", true, "sign $name ca-names"),
-    ("chain", true, "sign $name between; cp between.pem $name-chain"),
-    ("chain-not-sent", false, "sign $name between"),
-    ("chain-of-version-1", false, "sign $name between-v1; cp between-v1.pem $name-chain"),
-    ("chain-of-leaf", false, "sign $name between-leaf; cp between-leaf.pem $name-chain"),
-    ("chain-for-servers", false, "sign $name between-servers; cp between-servers.pem $name-chain"),
-    ("chain-too-long", false, "sign $name between-end; cp between-end.pem $name-chain"),
-    ("end", true, "sign $name ca-end"),
+    ("chain", true, "sign $name intermediate; cp intermediate.pem $name-chain"),
+    ("chain-not-sent", false, "sign $name intermediate"),
+    ("chain-of-version-1", false, "sign $name intermediate-v1; cp intermediate-v1.pem $name-chain"),
+    ("chain-of-leaf", false, "sign $name intermediate-leaf; cp intermediate-leaf.pem $name-chain"),
+    (
+        "chain-for-servers",
+        false,
+        "sign $name intermediate-servers; cp intermediate-servers.pem $name-chain",
+    ),
+    (
+        "chain-too-long",
+        false,
+        "sign $name intermediate-pathlen-0; cp intermediate-pathlen-0.pem $name-chain",
+    ),
+    ("issuer-pathlen-0", true, "sign $name ca-pathlen-0"),
 ];
 
 /// Runs shell commands in `dir`.
@@ -162,7 +170,7 @@ fn is_served(dir: &Path, name: &str, address: &str, version: &str) -> bool {
     )
     .unwrap();
     let output = client.stdin(std::fs::File::open(request).unwrap()).output().unwrap();
-    texts(&output).contains("etcdserver")
+    combined_output(&output).contains("etcdserver")
 }
 
 fn mtls_member(binary: Binary, dir: &Path) -> MemberBuilder {
@@ -197,11 +205,11 @@ async fn client_certificate_validation_matches_etcd() {
         if binary == Binary::MetaStore {
             let rejected = "rejected connection on client endpoint";
             for needle in [
-                ["CN=strange", "signed by unknown authority"],
-                ["CN=of-no-signer", "is not authorized to sign other certificates"],
+                ["CN=unknown-issuer", "signed by unknown authority"],
+                ["CN=issuer-cannot-sign", "is not authorized to sign other certificates"],
                 ["CN=unknown-critical", "unhandled critical extension 1.2.3.4"],
             ] {
-                logged(&member, &[rejected, needle[0], needle[1]]).await;
+                wait_for_log(&member, &[rejected, needle[0], needle[1]]).await;
             }
         }
     }
@@ -210,7 +218,7 @@ async fn client_certificate_validation_matches_etcd() {
 
 /// Server certificates that etcd's clients accept: name, and the commands that create it.
 const SERVERS: &[(&str, &str)] = &[
-    ("authority", "sign $name ca \"$names\\nbasicConstraints=critical,CA:TRUE\""),
+    ("is-ca", "sign $name ca \"$names\\nbasicConstraints=critical,CA:TRUE\""),
     ("any-usage", "sign $name ca \"$names\\nextendedKeyUsage=anyExtendedKeyUsage\""),
     ("policies", "sign $name ca \"$names\\ncertificatePolicies=critical,1.2.3.4\""),
     ("rsa-1024", "make_key $name-key RSA rsa_keygen_bits:1024; key=$name-key sign $name ca $names"),

@@ -9,7 +9,7 @@ use metastore_tests::binaries::subject;
 use metastore_tests::certificates::{CertPair, TestCa, client_config, request};
 use metastore_tests::{Binary, Cluster, Member, MemberBuilder, eventually};
 
-use super::{Certificates, http_get, logged};
+use super::{Certificates, http_get, wait_for_log};
 
 const CLUSTER_TIMEOUT: Duration = Duration::from_secs(40);
 
@@ -71,23 +71,23 @@ async fn three_members_use_peer_tls_and_reload_certificates() {
     let plain = http_get(&address, "/version", None).await;
     assert!(!plain.contains("etcdserver"), "{plain}");
     let rejected = "rejected connection on peer endpoint";
-    logged(
+    wait_for_log(
         &members[0],
         &[rejected, "remote-addr", "first record does not look like a TLS handshake"],
     )
     .await;
     let dir = certificates.path();
-    let outsider = TestCa::new("stranger").issue(dir, "stranger", request("server"));
-    let unnamed = certificates.client("unnamed");
+    let untrusted = TestCa::new("untrusted").issue(dir, "untrusted", request("server"));
+    let wrong_name = certificates.client("wrong-name");
     for (pair, reason) in [
-        (&outsider, "certificate signed by unknown authority"),
-        (&unnamed, "client certificate authentication failed"),
+        (&untrusted, "certificate signed by unknown authority"),
+        (&wrong_name, "client certificate authentication failed"),
     ] {
         let config =
             metastore_tests::certificates::client_config(&[certificates.issuer.pem()], Some(pair));
         let response = http_get(&address, "/version", Some(config)).await;
         assert!(!response.contains("etcdserver"), "{response}");
-        logged(&members[0], &[rejected, reason]).await;
+        wait_for_log(&members[0], &[rejected, reason]).await;
     }
     // A valid peer certificate is accepted.
     let config = metastore_tests::certificates::client_config(
@@ -205,7 +205,7 @@ async fn a_peer_certificate_for_another_address_is_rejected() {
     let address = member.builder().peer_address();
     let response = http_get(&address, "/version", Some(config)).await;
     assert!(!response.contains("etcdserver"), "{response}");
-    logged(
+    wait_for_log(
         &member,
         &[
             "rejected connection on peer endpoint",
@@ -265,7 +265,7 @@ async fn a_rejected_peer_certificate_is_logged() {
         .collect();
     let members: Vec<_> =
         builders.into_iter().map(|builder| builder.initial_cluster(all.clone()).spawn()).collect();
-    logged(&members[1], &["\"level\":\"warn\"", "remote error: tls: bad certificate"]).await;
+    wait_for_log(&members[1], &["\"level\":\"warn\"", "remote error: tls: bad certificate"]).await;
 }
 
 /// A rolling migration to peer TLS: accept both, switch the peer URLs, then accept only TLS. The cluster stays
@@ -305,14 +305,14 @@ async fn a_running_cluster_migrates_from_plaintext_to_peer_tls() {
     restart_listening(&mut cluster, &["https"]).await;
 
     let trusted = [certificates.issuer.pem()];
-    let visit = async |identity: Option<&CertPair>| {
+    let is_served = async |identity: Option<&CertPair>| {
         let address = cluster.members[0].builder().peer_address();
         let tls = identity.map(|identity| client_config(&trusted, Some(identity)));
         http_get(&address, "/version", tls).await.contains("etcdserver")
     };
-    assert!(visit(Some(&pair)).await);
-    assert!(!visit(None).await);
-    assert!(!visit(Some(&certificates.client("alice"))).await);
+    assert!(is_served(Some(&pair)).await);
+    assert!(!is_served(None).await);
+    assert!(!is_served(Some(&certificates.client("alice"))).await);
 }
 
 async fn restart_listening(cluster: &mut Cluster, schemes: &[&str]) {

@@ -93,24 +93,24 @@ async fn invalid_tls_files_fail_the_start_with_the_reason() {
 #[tokio::test]
 #[ignore = "needs external tools"]
 async fn system_cas_are_not_required() {
-    let nothing = tempfile::tempdir().unwrap();
-    let on_bare_system = |builder: MemberBuilder| {
-        let dir = nothing.path().display().to_string();
-        let file = nothing.path().join("none.pem").display().to_string();
+    let empty_dir = tempfile::tempdir().unwrap();
+    let without_system_cas = |builder: MemberBuilder| {
+        let dir = empty_dir.path().display().to_string();
+        let file = empty_dir.path().join("none.pem").display().to_string();
         builder.env("SSL_CERT_DIR", &dir).env("SSL_CERT_FILE", &file)
     };
-    let member = on_bare_system(MemberBuilder::new(subject())).start().await;
+    let member = without_system_cas(MemberBuilder::new(subject())).start().await;
     member.client().put("a", "b").await.unwrap();
     // Client certificates are required, but no CA is configured.
     let certificates = Certificates::new();
     let mtls = certificates.member().flag("--client-cert-auth");
-    let member = on_bare_system(mtls).spawn();
-    super::logged(&member, &["serving client traffic"]).await;
+    let member = without_system_cas(mtls).spawn();
+    super::wait_for_log(&member, &["serving client traffic"]).await;
     let client = certificates.client("client");
     let ca = Some(certificates.ca.as_path());
     let output = super::etcdctl(&member.endpoint(), ca, Some(&client), "get a");
     assert!(!output.status.success(), "{output:?}");
-    super::logged(&member, &["rejected connection"]).await;
+    super::wait_for_log(&member, &["rejected connection"]).await;
 }
 
 #[tokio::test]

@@ -1,12 +1,11 @@
-//! Jobs that use the history: undos and the daily test restore. They change no member, so member work never blocks
-//! them.
+//! Undo Jobs and the daily test restore of the history archive. Membership changes and restarts never block them.
 
 use std::time::Duration;
 
 use metastore_operator_api::{JobPhase, UndoStatus, UndoTask};
 
 use crate::action::{Action, TaskStep};
-use crate::classify::Class;
+use crate::classify::ClusterHealth;
 use crate::history::{is_current, is_test_restore_due};
 use crate::job::{JobReport, JobState};
 use crate::observation::TaskObservation;
@@ -15,7 +14,7 @@ use crate::step::{Context, Step};
 /// How long an undo may wait to start. After that, the data may no longer be what the user expected.
 const START_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// Runs one step of an undo. The operator is woken when its Job finishes.
+/// Runs one step of an undo. Completion of the undo Job triggers the next reconcile.
 pub(crate) fn run_undo(context: &Context<'_>) -> Option<Step> {
     context.observed.tasks.iter().find_map(|task| {
         let (step, why) = undo_step(context, task, task.spec.undo.as_ref()?)?;
@@ -31,31 +30,32 @@ fn undo_step(
     let fail =
         |result| Some((TaskStep::Finish { phase: JobPhase::Failed, result }, "it has failed"));
     let is_pending = task.status.phase == JobPhase::Pending;
-    let note = |result: Option<String>| {
+    let report_progress = |result: Option<String>| {
         let has_changed = is_pending || task.status.result != result;
-        has_changed.then_some((TaskStep::Note(result), "its Job exists"))
+        has_changed.then_some((TaskStep::ReportProgress(result), "reporting progress"))
     };
-    let is_late = task.created.is_some_and(|time| context.is_older(time, START_TIMEOUT));
+    let is_overdue = task.created.is_some_and(|time| context.has_elapsed(time, START_TIMEOUT));
     let is_expired = undo.expires_at.as_ref().is_some_and(|time| context.now >= time.0);
     match &task.job {
         JobState::Missing if is_pending && is_expired => {
             fail("it expired before it could start, and has written nothing".into())
         }
-        JobState::Missing if is_pending && is_late => {
+        JobState::Missing if is_pending && is_overdue => {
             fail("it could not start within an hour, and has written nothing".into())
         }
         JobState::Missing if is_pending => {
-            let has_quorum = matches!(context.class, Class::Healthy | Class::Degraded);
-            let serves = has_quorum && context.observed.may_serve_clients(context.spec);
-            serves.then_some((TaskStep::StartUndo, "starting its Job"))
+            let has_quorum =
+                matches!(context.health, ClusterHealth::Healthy | ClusterHealth::Degraded);
+            let is_serving = has_quorum && context.observed.may_serve_clients(context.spec);
+            is_serving.then_some((TaskStep::StartUndo, "starting its Job"))
         }
         // A second Job could resurrect keys that clients have deleted since the first.
         JobState::Missing => fail(
             "its Job is gone, and may have written keys; a dry run with `at` shows what is left"
                 .into(),
         ),
-        JobState::Running => note(None),
-        JobState::Waiting(why) => note(Some(format!("waiting: {why}"))),
+        JobState::Running => report_progress(None),
+        JobState::Waiting(why) => report_progress(Some(format!("waiting: {why}"))),
         JobState::Failed(message) => fail(message.clone()),
         JobState::Succeeded(JobReport::Undo(report)) => {
             Some((finish_step(undo, report), "finished"))
@@ -88,6 +88,6 @@ fn finish_step(undo: &UndoTask, report: &UndoStatus) -> TaskStep {
 pub(crate) fn verify_history(context: &Context<'_>) -> Option<Step> {
     let is_due =
         context.observed.history.test_restore == JobState::Missing && is_test_restore_due(context);
-    (is_due && context.class == Class::Healthy && is_current(context))
+    (is_due && context.health == ClusterHealth::Healthy && is_current(context))
         .then(|| Step::act(Action::VerifyHistory, "test-restoring the history"))
 }

@@ -4,9 +4,9 @@ use metastore_operator_api::RetainPolicy;
 use metastore_operator_api::conditions::reasons;
 
 use crate::action::{Action, PASSWORD_HASH_PREFIX};
-use crate::classify::Class;
+use crate::classify::ClusterHealth;
 use crate::observation::{Login, MemberObservation};
-use crate::queries::{is_losing_volume, is_repairing, leader_last};
+use crate::queries::{is_claim_terminating, is_repairing, leader_last};
 use crate::rules::rollout::RESTART_TIMEOUT;
 use crate::step::{Context, Part, Step, UNREACHABLE_TEXT};
 
@@ -46,7 +46,7 @@ pub(crate) fn pause(context: &Context<'_>) -> Option<Step> {
         let due = observed.certificates.due.join(", ");
         return Some(Step::act(
             Action::SignCertificates,
-            format!("{why}, but these are due: {due}"),
+            format!("{why}, but these certificates need renewal: {due}"),
         ));
     }
     Some(Step::idle(Part::Cluster, why))
@@ -55,14 +55,15 @@ pub(crate) fn pause(context: &Context<'_>) -> Option<Step> {
 /// Blocks all changes while members belong to different clusters, since a change could hit the wrong data.
 pub(crate) fn freeze_split_brain(context: &Context<'_>) -> Option<Step> {
     let why = "members report a foreign cluster id";
-    (context.class == Class::SplitBrain)
+    (context.health == ClusterHealth::SplitBrain)
         .then(|| Step::idle(Part::Cluster, why).degraded(reasons::SPLIT_BRAIN_SUSPECTED))
 }
 
-/// Blocks changes to members while they are ready but unreachable. `apply_objects` runs first, because the missing
-/// certificate may be the operator's own.
+/// Blocks changes to members while they are ready but unreachable. `apply_objects` runs first, because the cause may be
+/// that the operator's client certificate is missing.
 pub(crate) fn wait_while_unreachable(context: &Context<'_>) -> Option<Step> {
-    (context.class == Class::Unreachable).then(|| Step::hold(Part::Cluster, UNREACHABLE_TEXT))
+    (context.health == ClusterHealth::Unreachable)
+        .then(|| Step::hold(Part::Cluster, UNREACHABLE_TEXT))
 }
 
 /// Resets the root password from its Secret when the members reject both root and the operator. The valid passwords
@@ -72,15 +73,15 @@ pub(crate) fn reset_root_password(context: &Context<'_>) -> Option<Step> {
     let reset_hash = format!("{PASSWORD_HASH_PREFIX}{}", observed.root_secret_version);
     let mut members = observed.members.iter();
     let restarted = members.find(|member| member.template_hash == reset_hash);
-    // If it is the only member, no login is rejected while it is starting.
+    // While the only member is restarting, logins fail without being rejected, so the lockout is not visible.
     let is_starting = |member: &MemberObservation| {
         let started_at = member.pod.as_ref().and_then(|pod| pod.started_at);
-        let started_at = started_at.max(member.templated_at);
-        started_at.is_some_and(|at| !context.is_older(at, RESTART_TIMEOUT))
+        let started_at = started_at.max(member.template_applied_at);
+        started_at.is_some_and(|at| !context.has_elapsed(at, RESTART_TIMEOUT))
     };
-    // The operator's certificate may still let it read the list. A mirror has the source cluster's passwords.
+    // The operator's certificate may still let it list members. A mirror uses the source cluster's passwords.
     let is_locked_out =
-        observed.login == Login::Refused && (observed.list.is_none() || !observed.is_mirroring());
+        observed.login == Login::Rejected && (observed.list.is_none() || !observed.is_mirroring());
     if !(is_locked_out || observed.list.is_none() && restarted.is_some_and(is_starting)) {
         return None;
     }
@@ -108,7 +109,7 @@ pub(crate) fn reset_root_password(context: &Context<'_>) -> Option<Step> {
 pub(crate) fn hibernate(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let running = || observed.members.iter().filter(|m| m.desired_replicas != 0);
-    if !context.spec.hibernated || running().any(is_losing_volume) {
+    if !context.spec.hibernated || running().any(is_claim_terminating) {
         return None;
     }
     Some(match leader_last(observed, running()) {

@@ -6,15 +6,16 @@ use std::time::Duration;
 use metastore_operator_api::MemberState;
 use metastore_operator_api::conditions::{MEMBERS_SPREAD, reasons};
 
-use crate::action::{Action, IdentityChange, Start};
-use crate::classify::{Class, is_healthy, listed_name, listed_of, member_of};
+use crate::action::{Action, IdentityChange, StartMode};
+use crate::classify::{ClusterHealth, is_healthy, list_entry_of, listed_name, member_of};
 use crate::damage::damage;
 use crate::observation::{ListedMember, MemberObservation, MemberPhase, Observation};
 use crate::queries::{
-    damage_forbids_removal, deletes_claims, desired_voters, failure_reason, growth_reason,
-    has_lost_volume, is_being_replaced, is_catching_up, is_losing_volume, is_on_lost_node,
-    is_stuck, join_list, leader_last, listed_as, may_remove, may_replace_now, peer_url,
-    since_in_state, slow_reason, transfer_leadership, voters, waits_for_other_class, with_cause,
+    damage_forbids_removal, deletes_claims, desired_voters, failure_reason, has_lost_volume,
+    is_being_replaced, is_catching_up, is_claim_terminating, is_on_lost_node,
+    is_pending_on_old_storage_class, is_stuck, join_list, leader_last, list_entry_named,
+    may_remove, may_replace_now, member_add_reason, peer_url, since_in_state, slow_reason,
+    transfer_leadership, voters, with_cause,
 };
 use crate::schedule::window_is_open;
 use crate::step::{Context, Part, Step};
@@ -25,17 +26,17 @@ const MAX_REBALANCE_DOUBLINGS: u32 = 10;
 /// Fallback if `slowAfter` is not a valid duration.
 const SLOW_AFTER: Duration = Duration::from_secs(1800);
 
-/// Records a name for a new member while there are too few. `start_new_member` does the rest.
+/// Reserves a name for a new member if the cluster has too few. `start_new_member` then adds and starts it.
 pub(crate) fn add_voter(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let (members, desired) = (observed.list.as_ref()?.len(), desired_voters(context));
-    if members >= desired || context.class != Class::Healthy {
+    if members >= desired || context.health != ClusterHealth::Healthy {
         return None;
     }
-    let change = IdentityChange::Pending(Some(observed.fresh_name.clone()));
-    let why = format!("there are {members} members, and the spec asks for {desired}");
+    let change = IdentityChange::Pending(Some(observed.next_member_name.clone()));
+    let why = format!("there are {members} members, and the spec requires {desired}");
     // Omit the name: it changes on every pass until it is recorded, which would churn the status.
-    Some(Step::act(Action::UpdateIdentity(change), why).cluster_wide(growth_reason(context)))
+    Some(Step::act(Action::UpdateIdentity(change), why).cluster_wide(member_add_reason(context)))
 }
 
 /// Adds the pending member to the cluster and starts it.
@@ -50,10 +51,10 @@ pub(crate) fn start_new_member(context: &Context<'_>) -> Option<Step> {
         let change = IdentityChange::Pending(None);
         Step::act(Action::UpdateIdentity(change), why)
     };
-    let step = match (listed_as(observed, name), observed.member(name)) {
-        // The servers reject a new member while one is down, so that one must recover or be replaced first.
-        (None, None) if is_needed && context.class != Class::Healthy => return None,
-        // That claim may have a different storage class, or hold a removed member's data.
+    let step = match (list_entry_named(observed, name), observed.member(name)) {
+        // The servers reject a new member while a voter is down, so the voter must recover or be replaced first.
+        (None, None) if is_needed && context.health != ClusterHealth::Healthy => return None,
+        // The leftover claim may have a different storage class, or hold a removed member's data.
         (None, None) if observed.orphan_claims.contains(name) => {
             clear_pending("the new member has a volume claim from an earlier attempt")
         }
@@ -66,13 +67,13 @@ pub(crate) fn start_new_member(context: &Context<'_>) -> Option<Step> {
         (Some(listed), None) if listed.name.is_empty() => {
             let members = join_list(observed);
             let remove = |why| Step::act(Action::remove_member(listed.id, name), why);
-            // Creating it may keep failing, for example on a resource quota. That must not block the other members.
+            // Creating the StatefulSet may keep failing, say on a ResourceQuota, and must not block other changes.
             if members.len() > desired_voters(context) {
                 remove("the new member is no longer needed")
-            } else if context.class == Class::Degraded {
+            } else if context.health == ClusterHealth::Degraded {
                 remove("the new member has not been created, and another one is not serving")
             } else {
-                let action = Action::create_member(name, Start::Join(members));
+                let action = Action::create_member(name, StartMode::Join(members));
                 Step::act(action, "the new member is starting")
             }
         }
@@ -81,14 +82,14 @@ pub(crate) fn start_new_member(context: &Context<'_>) -> Option<Step> {
         {
             await_first_start(context, listed, member)?
         }
-        // If its StatefulSet is gone, `revive_member` and `replace_failed_voter` handle that.
+        // If its StatefulSet is gone, `recreate_stateful_set` and `replace_failed_voter` handle that.
         (Some(_), _) => clear_pending("the new member has started"),
     };
-    Some(step.during(growth_reason(context), name))
+    Some(step.during(member_add_reason(context), name))
 }
 
-/// Waits for a member that has never started, or abandons it. Returns `None` if a voter is down, because repairing
-/// that must not wait for a member that may never start.
+/// Waits for a member that has never started, or abandons it. Returns `None` if a voter is down, because replacing the
+/// voter must not wait for a member that may never start.
 fn await_first_start(
     context: &Context<'_>,
     listed: &ListedMember,
@@ -100,17 +101,17 @@ fn await_first_start(
     let remove = |why| Step::act(Action::remove_member(listed.id, name), why);
     Some(if members.len() > desired_voters(context) {
         remove("the new member is no longer needed")
-    } else if waits_for_other_class(context, member) {
+    } else if is_pending_on_old_storage_class(context, member) {
         remove(
             "the new member is waiting for a volume whose storage class is no longer in the spec",
         )
     } else if member.phase == MemberPhase::Joining && member.join_list != members {
         Step::act(
-            Action::set_start(name, Start::Join(members), None),
+            Action::set_start_mode(name, StartMode::Join(members), None),
             "the members have changed since the new one was added",
         )
     } else if is_on_lost_node(context, member) {
-        remove("the node of the new member is unresponsive: trying another member")
+        remove("the node of the new member is unresponsive: replacing it")
             .degraded(reasons::NODE_LOST)
     } else if is_stuck(context, member) {
         remove("the new member is failing to start").degraded(reasons::LEARNER_STUCK)
@@ -119,7 +120,7 @@ fn await_first_start(
             Action::roll(name),
             "the new member is failing to start and has an older template",
         )
-    } else if context.class == Class::Degraded {
+    } else if context.health == ClusterHealth::Degraded {
         return None;
     } else {
         Step::hold(Part::Members, with_cause(context, "the new member is starting", member))
@@ -130,11 +131,11 @@ fn await_first_start(
 ///
 /// The list comes from a linearizable read made after the StatefulSets were observed, so anything missing from it is
 /// not a member.
-pub(crate) fn delete_leftovers(context: &Context<'_>) -> Option<Step> {
+pub(crate) fn delete_orphans(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let list = observed.list.as_ref()?;
     let mut members = observed.members.iter();
-    if let Some(member) = members.find(|m| !m.is_deleting && listed_of(observed, m).is_none()) {
+    if let Some(member) = members.find(|m| !m.is_deleting && list_entry_of(observed, m).is_none()) {
         let name = &member.name;
         let action =
             Action::DeleteMember { name: name.clone(), deletes_claim: deletes_claims(context) };
@@ -168,7 +169,7 @@ pub(crate) fn promote_learner(context: &Context<'_>) -> Option<Step> {
     let remove = |why| Step::act(Action::remove_member(learner.id, name), why);
     let step = match member_of(observed, learner) {
         _ if voters(observed).len() >= desired_voters(context) => {
-            // It may have the only intact copy.
+            // The learner may have the only intact copy of the data.
             if damage_forbids_removal(context, learner) {
                 return None;
             }
@@ -178,7 +179,7 @@ pub(crate) fn promote_learner(context: &Context<'_>) -> Option<Step> {
         Some(member) if has_lost_volume(member) => remove("the learner has lost its volume"),
         Some(member) if member.is_fenced && member.pod.is_none() => remove("the learner is fenced"),
         Some(member) if is_on_lost_node(context, member) => {
-            remove("the node of the learner is unresponsive: trying another member")
+            remove("the node of the learner is unresponsive: replacing it")
                 .degraded(reasons::NODE_LOST)
         }
         Some(member) if is_stuck(context, member) => {
@@ -198,14 +199,14 @@ pub(crate) fn promote_learner(context: &Context<'_>) -> Option<Step> {
                 Step::act(action, "promoting the learner once it has caught up")
             }
             // Repairing a voter must not wait for a learner that may never respond.
-            None if context.class == Class::Degraded => return None,
+            None if context.health == ClusterHealth::Degraded => return None,
             None => {
                 let why = with_cause(context, "the learner is not ready", member);
                 Step::hold(Part::Members, why)
             }
         },
     };
-    Some(step.during(growth_reason(context), name))
+    Some(step.during(member_add_reason(context), name))
 }
 
 /// Removes a permanently failed voter; `add_voter` then adds a new one.
@@ -222,7 +223,7 @@ pub(crate) fn replace_failed_voter(context: &Context<'_>) -> Option<Step> {
     let (voter, why) =
         removable.find_map(|voter| Some((voter, failure_reason(context, voter)?)))?;
     let name = name_or_unknown(observed, voter);
-    // A node upgrade is not a failure, and its next drain is waiting for this replacement.
+    // Drains bypass the rate limit: a node upgrade is not a failure, and cannot continue until this replacement.
     let is_drained = policy.max_per_hour > 0
         && member_of(observed, voter).is_some_and(|member| is_stranded(observed, member));
     let step = if is_drained || is_being_replaced(context, name) {
@@ -243,7 +244,7 @@ pub(crate) fn replace_failed_voter(context: &Context<'_>) -> Option<Step> {
 
 /// Whether all members are serving and no membership change is in progress.
 fn is_stable(context: &Context<'_>) -> bool {
-    context.class == Class::Healthy
+    context.health == ClusterHealth::Healthy
         && voters(context.observed).len() == desired_voters(context)
         && context.identity.replacing.is_none()
         && context.identity.pending.is_none()
@@ -253,7 +254,7 @@ fn is_stable(context: &Context<'_>) -> bool {
 /// terminates, so the new member is added first, while the data can still be copied.
 pub(crate) fn replace_for_deleted_claim(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
-    let leaving = observed.members.iter().filter(|m| is_losing_volume(m));
+    let leaving = observed.members.iter().filter(|m| is_claim_terminating(m));
     let name = &leader_last(observed, leaving.filter(|_| is_stable(context)))?.name;
     let change = IdentityChange::Replacing(Some(name.clone()));
     let why =
@@ -280,15 +281,15 @@ fn may_relocate(context: &Context<'_>) -> bool {
     let abandoned = context.identity.relocation_abandoned;
     policy.enabled
         && policy.max_per_hour > 0
-        && abandoned.is_none_or(|at| context.is_older(at, context.catch_up_timeout()))
+        && abandoned.is_none_or(|at| context.has_elapsed(at, context.catch_up_timeout()))
 }
 
-/// Cancels the move of a member to another node if its reason is gone or the new member is stuck. The learner is then
+/// Cancels a relocation if it is no longer needed or the new member is stuck. The learner is then
 /// surplus, so `start_new_member` or `promote_learner` removes it.
 pub(crate) fn cancel_relocation(context: &Context<'_>) -> Option<Step> {
     let (observed, identity) = (context.observed, context.identity);
     let name = identity.replacing.as_ref().filter(|_| identity.is_relocating)?;
-    listed_as(observed, name)?;
+    list_entry_named(observed, name)?;
     // Once the new member has been promoted, the old one is the one to remove.
     if voters(observed).len() >= desired_voters(context) {
         return None;
@@ -304,11 +305,12 @@ pub(crate) fn cancel_relocation(context: &Context<'_>) -> Option<Step> {
     let shares_domain_with_quorum = domains_with_quorum(context).iter().any(|domain| {
         domain.members.iter().any(|m| m.name == *name) && can_rebalance(context, domain)
     });
-    let has_reason =
+    let is_needed =
         shares_domain_with_quorum || (is_stranded(observed, member) && has_spare_node(context));
     let cancel = Action::UpdateIdentity(IdentityChange::Replacing(None));
-    (!has_reason || !may_relocate(context))
-        .then(|| Step::act(cancel, format!("{name} no longer needs to move, or has nowhere to go")))
+    (!is_needed || !may_relocate(context)).then(|| {
+        Step::act(cancel, format!("{name} no longer needs to move, or no node is available"))
+    })
 }
 
 /// Replaces a member in a node or zone that hosts a quorum. Unlike eviction, this works with any kind of volume and
@@ -326,10 +328,10 @@ pub(crate) fn rebalance(context: &Context<'_>) -> Option<Step> {
     }
     let delay = context.spec.scheduling.rebalance_after.parse().filter(|delay| !delay.is_zero())?;
     let mut previous = observed.previous.conditions.iter();
-    let crowded = previous.find(|c| c.type_ == MEMBERS_SPREAD && c.status == "False")?;
-    let is_due = context.is_older(crowded.last_transition_time.0, delay)
+    let unbalanced = previous.find(|c| c.type_ == MEMBERS_SPREAD && c.status == "False")?;
+    let is_due = context.has_elapsed(unbalanced.last_transition_time.0, delay)
         && attempts.is_none_or(|(count, at)| {
-            context.is_older(at, delay.saturating_mul(1 << count.min(MAX_REBALANCE_DOUBLINGS)))
+            context.has_elapsed(at, delay.saturating_mul(1 << count.min(MAX_REBALANCE_DOUBLINGS)))
         })
         && window_is_open(&context.spec.maintenance.window, context.now);
     if !is_due || !may_relocate(context) {
@@ -357,7 +359,7 @@ pub(crate) fn replace_slow_voter(context: &Context<'_>) -> Option<Step> {
     };
     let name = &member.name;
     let since = since_in_state(observed, name, &[MemberState::Slow])?;
-    if !context.is_older(since, limit) {
+    if !context.has_elapsed(since, limit) {
         return None;
     }
     let change = if is_being_replaced(context, name) {
@@ -395,7 +397,7 @@ pub(crate) fn replace_for_storage_class(context: &Context<'_>) -> Option<Step> {
 pub(crate) fn end_replacement(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let name = context.identity.replacing.as_ref()?;
-    let has_left = observed.list.is_some() && listed_as(observed, name).is_none();
+    let has_left = observed.list.is_some() && list_entry_named(observed, name).is_none();
     let change = IdentityChange::Replacing(None);
     has_left.then(|| Step::act(Action::UpdateIdentity(change), format!("{name} was replaced")))
 }
@@ -404,13 +406,13 @@ pub(crate) fn end_replacement(context: &Context<'_>) -> Option<Step> {
 /// different `clusterDomain`. Restarting members connect to the URLs in the member list.
 pub(crate) fn update_peer_url(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
-    if context.class != Class::Healthy {
+    if context.health != ClusterHealth::Healthy {
         return None;
     }
     let (listed, peer_url) = observed.list.as_ref()?.iter().find_map(|listed| {
         let desired = peer_url(context, &listed.name);
-        let is_old = !listed.name.is_empty() && listed.peer_urls != [desired.as_str()];
-        (is_old && member_of(observed, listed).is_some()).then_some((listed, desired))
+        let is_stale = !listed.name.is_empty() && listed.peer_urls != [desired.as_str()];
+        (is_stale && member_of(observed, listed).is_some()).then_some((listed, desired))
     })?;
     let name = listed.name.clone();
     let why = format!("the peer URL of {name} is outdated");
@@ -435,7 +437,7 @@ pub(crate) fn remove_surplus_voter(context: &Context<'_>) -> Option<Step> {
     } else if let Some(action) = transfer_leadership(context, voter.id) {
         Step::act(action, "transferring leadership before removing the leader")
     } else {
-        let why = format!("there are {voters} voters, and the spec asks for {desired}");
+        let why = format!("there are {voters} voters, and the spec requires {desired}");
         Step::act(Action::remove_member(voter.id, name), why)
     };
     Some(step.during(reasons::SCALING_IN, name))

@@ -3,11 +3,13 @@
 use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{CorruptPolicy, JobPhase, RecoverQuorumTask};
 
-use crate::action::{Action, FORCED_TEMPLATE_HASH, IdentityChange, Start, TaskStep};
-use crate::classify::{Class, member_of};
+use crate::action::{Action, FORCED_TEMPLATE_HASH, IdentityChange, StartMode, TaskStep};
+use crate::classify::{ClusterHealth, member_of};
 use crate::damage::damage;
 use crate::observation::{AlarmKind, MemberObservation, MemberPhase, Observation, TaskObservation};
-use crate::queries::{deletes_claims, is_settled, listed_as, may_remove, may_replace_now};
+use crate::queries::{
+    deletes_claims, is_pod_current, list_entry_named, may_remove, may_replace_now,
+};
 use crate::rules::rollout::restart_failed_member;
 use crate::step::{Context, Part, Step};
 
@@ -18,10 +20,10 @@ pub(crate) fn recover_from_survivor(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let survivor = context.identity.recovering.as_ref()?;
     let finish = || {
-        // Finish the task first: an open one would force another recovery when the only member restarts.
+        // Finish the task first: an unfinished task would force another recovery when the only member restarts.
         let result = format!("{survivor} is serving; scaling back up");
         let finish = || Action::UpdateIdentity(IdentityChange::Recovering(None));
-        let action = finish_task_of(observed, survivor, JobPhase::Succeeded, result);
+        let action = finish_recovery(observed, survivor, JobPhase::Succeeded, result);
         Step::act(action.unwrap_or_else(finish), "the survivor is serving as the only member")
     };
     let step = if is_serving_as_only_member(observed, survivor) {
@@ -77,13 +79,13 @@ fn retire_members(observed: &Observation, survivor: Option<&str>) -> Option<Step
     Some(Step::act(action, why))
 }
 
-fn is_alone(observed: &Observation) -> bool {
+fn is_single_member(observed: &Observation) -> bool {
     matches!(observed.list.as_deref(), Some([only]) if !only.is_learner)
 }
 
 fn is_serving_as_only_member(observed: &Observation, survivor: &str) -> bool {
-    let is_done = |m: &MemberObservation| m.phase == MemberPhase::Running && is_settled(m);
-    is_alone(observed) && observed.member(survivor).is_some_and(is_done)
+    let is_done = |m: &MemberObservation| m.phase == MemberPhase::Running && is_pod_current(m);
+    is_single_member(observed) && observed.member(survivor).is_some_and(is_done)
 }
 
 /// Switches to a different survivor if a later task names one.
@@ -103,23 +105,23 @@ fn recovery_tasks(
 fn force_survivor(observed: &Observation, survivor: &str) -> Step {
     let Some(member) = observed.member(survivor) else {
         return Step::act(
-            Action::create_member(survivor, Start::Run),
+            Action::create_member(survivor, StartMode::Run),
             "the survivor has no StatefulSet",
         );
     };
-    let is_alone = is_alone(observed);
-    if is_alone && member.phase == MemberPhase::Recovering {
+    let is_single_member = is_single_member(observed);
+    if is_single_member && member.phase == MemberPhase::Recovering {
         // Its next start must not force a new cluster, since there may be other members by then.
         let id = member.probe.response().map(|response| response.member_id);
         return Step::act(
-            Action::set_start(survivor, Start::Run, id),
+            Action::set_start_mode(survivor, StartMode::Run, id),
             "the survivor is serving as the only member",
         );
     }
-    // Check both. The phase is written first, so that a member that may be forced never counts as running.
+    // The phase is written before the template, and the operator may crash in between, so check both.
     let is_forced =
         member.phase == MemberPhase::Recovering && member.template_hash == FORCED_TEMPLATE_HASH;
-    if !is_alone && !is_forced {
+    if !is_single_member && !is_forced {
         let name = survivor.to_owned();
         Step::act(Action::ForceNewCluster { name }, "restarting the survivor as the only member")
     } else if member.desired_replicas == 0 {
@@ -130,7 +132,7 @@ fn force_survivor(observed: &Observation, survivor: &str) -> Step {
 }
 
 /// Finishes the task that named the survivor. Returns `None` if it has already finished.
-fn finish_task_of(
+fn finish_recovery(
     observed: &Observation,
     survivor: &str,
     phase: JobPhase,
@@ -143,15 +145,15 @@ fn finish_task_of(
 }
 
 /// Recreates the StatefulSet of a member that only has its volume left, or retires the volume if the member was
-/// removed. If the member list is unavailable, the member is revived, because that may restore the quorum.
-pub(crate) fn revive_member(context: &Context<'_>) -> Option<Step> {
+/// removed. If the member list is unavailable, the StatefulSet is recreated, because that may restore the quorum.
+pub(crate) fn recreate_stateful_set(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let pending = context.identity.pending.as_ref();
     let mut claims = observed.orphan_claims.iter();
     let name = claims.find(|name| Some(*name) != pending)?;
-    if observed.list.is_none() || listed_as(observed, name).is_some() {
+    if observed.list.is_none() || list_entry_named(observed, name).is_some() {
         return Some(Step::act(
-            Action::create_member(name, Start::Run),
+            Action::create_member(name, StartMode::Run),
             format!("{name} has a volume and no StatefulSet"),
         ));
     }
@@ -162,7 +164,7 @@ pub(crate) fn revive_member(context: &Context<'_>) -> Option<Step> {
 /// Blocks destructive changes while there is no quorum. A user may still name a survivor, and a member that is down
 /// may get a newer template, which is how a bad configuration is reverted.
 pub(crate) fn recover_quorum(context: &Context<'_>) -> Option<Step> {
-    if context.class != Class::QuorumLost {
+    if context.health != ClusterHealth::QuorumLost {
         return None;
     }
     if let Some((task, request)) = recovery_tasks(context.observed).next() {
@@ -171,7 +173,7 @@ pub(crate) fn recover_quorum(context: &Context<'_>) -> Option<Step> {
     Some(restart_failed_member(context).unwrap_or_else(|| {
         Step::hold(
             Part::Cluster,
-            "the cluster has no quorum: waiting for its members. If their data is permanently lost, continue with one of \
+            "the cluster has no quorum: waiting for its members. If their data is permanently lost, recover from one of \
              them: `kubectl metastore recover`",
         )
     }))
@@ -191,7 +193,7 @@ fn begin_recovery(
     let why = format!("the task {} names a survivor", task.name);
     if let Some(before) = &context.identity.recovering {
         let result = format!("{why}, {}, instead", request.survivor);
-        let action = finish_task_of(context.observed, before, JobPhase::Failed, result);
+        let action = finish_recovery(context.observed, before, JobPhase::Failed, result);
         if let Some(action) = action {
             return Step::act(action, why);
         }
@@ -203,7 +205,7 @@ fn begin_recovery(
     Step::act(Action::UpdateIdentity(change), why).during(reasons::QUORUM_LOST, &request.survivor)
 }
 
-/// Returns why this survivor is not acceptable, if it is not.
+/// Returns why the recovery request is invalid, or `None` if it is valid.
 fn rejection_reason(context: &Context<'_>, request: &RecoverQuorumTask) -> Option<String> {
     let name = &request.survivor;
     let cluster_id = context.identity.cluster_id;
@@ -240,8 +242,8 @@ fn better_survivor<'a>(observed: &'a Observation, survivor: &MemberObservation) 
 /// Fences a corrupt member before clients read from it, then disarms its alarm. `replace_failed_voter` replaces it
 /// afterwards.
 ///
-/// An alarm that names no member is left alone: it was raised by a cluster that cut over from this one, which must
-/// never accept writes again.
+/// An alarm for an unknown member id is left alone. A live migration raises one in its source cluster at cutover, so
+/// that the source never accepts writes again.
 pub(crate) fn fence_corrupt_member(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     // A cutover raises this alarm in the source cluster and relies on it.
@@ -256,7 +258,7 @@ pub(crate) fn fence_corrupt_member(context: &Context<'_>) -> Option<Step> {
     })?;
     let member = member_of(observed, listed)?;
     if member.is_fenced && member.pod.is_none() {
-        return Some(Step::act(Action::Disarm(*alarm), "the member whose data differs is stopped"));
+        return Some(Step::act(Action::Disarm(*alarm), "the corrupt member is stopped"));
     }
     if member.is_fenced || !may_remove(context, listed) || !may_replace_now(context) {
         return None;

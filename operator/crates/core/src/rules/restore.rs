@@ -6,10 +6,10 @@ use metastore_operator_api::conditions::{self, reasons};
 use metastore_operator_api::{DEFAULT_BUMP_REVISION, JobPhase, names};
 
 use crate::action::{Action, IdentityChange, TaskStep};
-use crate::classify::{Class, is_healthy, listed_of};
+use crate::classify::{ClusterHealth, is_healthy, list_entry_of};
 use crate::job::JobState;
 use crate::observation::{Login, MemberObservation, MemberPhase, Observation, RestoreRecord};
-use crate::queries::is_settled;
+use crate::queries::is_pod_current;
 use crate::rules::recovery::retire_all_members;
 use crate::step::{Context, Part, Step};
 
@@ -28,14 +28,14 @@ pub(crate) fn restore_in_place(context: &Context<'_>) -> Option<Step> {
     let step = match &context.identity.restore {
         Some(record) if record.is_clearing => retire_all_members(observed).unwrap_or_else(|| {
             if observed.members.is_empty() {
-                let change = IdentityChange::Rebootstrap(observed.fresh_name.clone());
+                let change = IdentityChange::Rebootstrap(observed.next_member_name.clone());
                 let why = "bootstrapping the cluster from the backup";
                 Step::act(Action::UpdateIdentity(change), why)
             } else {
                 Step::hold(Part::Cluster, "the old members are being deleted")
             }
         }),
-        // The seed restarts once more, without the backup. Only then can clients rely on it.
+        // The seed must restart with the regular template before the restore is complete.
         Some(_) if observed.members.iter().any(is_restoring) => return None,
         Some(record) if context.identity.cluster_id.is_some() && has_restarted(observed) => {
             finish(observed, record)
@@ -48,8 +48,8 @@ pub(crate) fn restore_in_place(context: &Context<'_>) -> Option<Step> {
 /// Whether a member is serving from a Pod that no longer restores the backup.
 fn has_restarted(observed: &Observation) -> bool {
     let is_healthy =
-        |member| listed_of(observed, member).is_some_and(|listed| is_healthy(observed, listed));
-    observed.members.iter().any(|member| is_settled(member) && is_healthy(member))
+        |member| list_entry_of(observed, member).is_some_and(|listed| is_healthy(observed, listed));
+    observed.members.iter().any(|member| is_pod_current(member) && is_healthy(member))
 }
 
 fn is_restoring(member: &MemberObservation) -> bool {
@@ -80,7 +80,7 @@ fn prepare(context: &Context<'_>) -> Option<Step> {
     };
     let act = |step, why: &str| Some(Step::act(Action::task(&task.name, step), why));
     if task.status.phase == JobPhase::Pending {
-        return act(TaskStep::Begin, "a task asks for a restore in place");
+        return act(TaskStep::Begin, "a task requests an in-place restore");
     }
     // Keep managing the cluster in the meantime.
     let hold = |why: &str| Some(Step::hold(Part::Nothing, why));
@@ -95,19 +95,21 @@ fn prepare(context: &Context<'_>) -> Option<Step> {
         JobState::Succeeded(_) => {}
     }
     if let Some(rejection) = &restore.claim_rejection {
-        return hold(&format!("the restore needs a new volume beside the old ones: {rejection}"));
+        return hold(&format!(
+            "the restore needs a new volume in addition to the old ones: {rejection}"
+        ));
     }
-    let serves = matches!(context.class, Class::Healthy | Class::Degraded);
+    let is_serving = matches!(context.health, ClusterHealth::Healthy | ClusterHealth::Degraded);
     match restore.safety_backup {
         _ if !request.safety_backup => {}
         Some(JobPhase::Succeeded) => {}
         // An election, or members that only the operator cannot reach, do not count as quorum loss.
-        _ if !serves && !is_quorum_lost(context) => {
+        _ if !is_serving && !is_quorum_lost(context) => {
             return hold(
                 "the current data cannot be backed up yet; set safetyBackup: false to skip this",
             );
         }
-        _ if !serves => {}
+        _ if !is_serving => {}
         None => return act(TaskStep::SafetyBackup, "backing up the current data first"),
         Some(JobPhase::Failed | JobPhase::Rejected) => {
             let result =
@@ -138,9 +140,9 @@ fn prepare(context: &Context<'_>) -> Option<Step> {
     Some(Step::act(Action::UpdateIdentity(change), why))
 }
 
-/// Whether the status has reported a lost quorum for long enough.
+/// Whether the status has reported a lost quorum for at least `QUORUM_LOSS_TIMEOUT`.
 fn is_quorum_lost(context: &Context<'_>) -> bool {
-    if context.class == Class::Unreachable || context.observed.login == Login::Refused {
+    if context.health == ClusterHealth::Unreachable || context.observed.login == Login::Rejected {
         return false;
     }
     let mut conditions = context.observed.previous.conditions.iter();
@@ -148,7 +150,7 @@ fn is_quorum_lost(context: &Context<'_>) -> bool {
         let since = condition.last_transition_time.0;
         condition.type_ == conditions::AVAILABLE
             && condition.status != "True"
-            && context.is_older(since, QUORUM_LOSS_TIMEOUT)
+            && context.has_elapsed(since, QUORUM_LOSS_TIMEOUT)
     })
 }
 
@@ -156,14 +158,14 @@ fn is_task_unfinished(observed: &Observation, record: &RestoreRecord) -> bool {
     observed.tasks.iter().any(|task| task.name == record.task)
 }
 
-/// Finishes the task before clearing the record, since an open task would start over.
+/// Finishes the task before clearing the record, since an unfinished task would start over.
 fn finish(observed: &Observation, record: &RestoreRecord) -> Step {
     let action = if is_task_unfinished(observed, record) {
-        let artifact = record.source.title();
+        let artifact = record.source.display_name();
         let result = format!("{artifact} is restored; scaling back up");
         Action::finish_task(&record.task, JobPhase::Succeeded, result)
     } else {
-        Action::UpdateIdentity(IdentityChange::RestoreEnded)
+        Action::UpdateIdentity(IdentityChange::RestoreFinished)
     };
     Step::act(action, "the restored cluster is serving")
 }

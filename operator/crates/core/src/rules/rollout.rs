@@ -6,13 +6,13 @@ use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::names;
 
 use crate::action::{Action, FORCED_TEMPLATE_HASH, IdentityChange, PASSWORD_HASH_PREFIX};
-use crate::classify::Class;
+use crate::classify::ClusterHealth;
 use crate::observation::{
     AlarmKind, BadTemplate, MemberObservation, MemberPhase, Observation, PodObservation,
 };
 use crate::queries::{
-    desired_voters, failing_since, is_canary, is_lagging, is_outdated, is_settled, leader_last,
-    needs_template, transfer_leadership, voters, with_cause,
+    desired_voters, failing_since, is_canary, is_down_and_outdated, is_lagging, is_outdated,
+    is_pod_current, leader_last, transfer_leadership, voters, with_cause,
 };
 use crate::quorum::stop_keeps_quorum;
 use crate::schedule::window_is_open;
@@ -20,7 +20,7 @@ use crate::step::{Context, Part, Step};
 
 /// A member restarted for a new spec must be serving within this time.
 pub(crate) const RESTART_TIMEOUT: Duration = Duration::from_secs(120);
-/// Time allowed for scheduling its Pod, which may require a new node, and for providing its image and volumes.
+/// Time allowed for scheduling a Pod (possibly onto a new node), pulling its image and mounting its volumes.
 const POD_SETUP_TIMEOUT: Duration = Duration::from_secs(600);
 /// Reported while a cluster waits for other clusters to try the template of an upgraded operator.
 pub(crate) const ROLLOUT_DEFERRED_TEXT: &str =
@@ -46,16 +46,16 @@ pub(crate) fn restart_outdated_member(context: &Context<'_>) -> Option<Step> {
     }
     let outdated = || observed.members.iter().filter(|m| is_outdated(observed, m));
     // Temporary templates are replaced right away, before other members are added.
-    let had_temporary_template = outdated().any(has_temporary_template);
+    let is_temporary = outdated().any(has_temporary_template);
     // A full store rejects writes, and raising the quota requires a restart.
     let is_full = observed.alarm(AlarmKind::Nospace).is_some();
-    let may_restart = had_temporary_template
-        || is_full
-        || window_is_open(&context.spec.maintenance.window, context.now);
-    if !may_restart || context.class != Class::Healthy || !can_spare_a_member(observed) {
+    let may_restart =
+        is_temporary || is_full || window_is_open(&context.spec.maintenance.window, context.now);
+    if !may_restart || context.health != ClusterHealth::Healthy || !can_restart_one_member(observed)
+    {
         return None;
     }
-    if waits_for_other_clusters(observed) && !had_temporary_template {
+    if is_rollout_deferred(observed) && !is_temporary {
         return Some(Step::idle(Part::Nothing, ROLLOUT_DEFERRED_TEXT));
     }
     let member = leader_last(observed, outdated())?;
@@ -67,7 +67,7 @@ pub(crate) fn restart_outdated_member(context: &Context<'_>) -> Option<Step> {
     Some(step.during(reasons::ROLLING_UPDATE, name))
 }
 
-/// Returns the member that was just updated to the desired template and is not back yet.
+/// Returns the member that was just updated to the desired template and is not ready yet.
 fn restarting_member<'a>(context: &Context<'a>) -> Option<&'a MemberObservation> {
     let observed = context.observed;
     let limit = RESTART_TIMEOUT.min(context.unhealthy_after());
@@ -78,7 +78,7 @@ fn restarting_member<'a>(context: &Context<'a>) -> Option<&'a MemberObservation>
             && m.phase == MemberPhase::Running
             && m.desired_replicas != 0
             && !pod.is_some_and(|pod| pod.is_ready && !pod.is_terminating)
-            && started_at.is_none_or(|at| !context.is_older(at, limit))
+            && started_at.is_none_or(|at| !context.has_elapsed(at, limit))
             && pod.is_none_or(|pod| pod.node_unresponsive_since.is_none())
     };
     let is_rollout = observed
@@ -98,7 +98,7 @@ fn has_temporary_template(member: &MemberObservation) -> bool {
 }
 
 /// Whether the pending restarts are caused by an operator upgrade rather than by a spec change.
-pub fn is_rolled_by_operator(observed: &Observation) -> bool {
+pub fn is_operator_upgrade_rollout(observed: &Observation) -> bool {
     let Some(identity) = &observed.identity else {
         return false;
     };
@@ -111,17 +111,17 @@ pub fn is_rolled_by_operator(observed: &Observation) -> bool {
 }
 
 /// Whether members keep their outdated template while other clusters try the new one.
-pub(crate) fn waits_for_other_clusters(observed: &Observation) -> bool {
-    observed.must_defer_rollout && is_rolled_by_operator(observed)
+pub(crate) fn is_rollout_deferred(observed: &Observation) -> bool {
+    observed.must_defer_rollout && is_operator_upgrade_rollout(observed)
 }
 
 /// Records the spec and template once all members are serving with them, as the target for later rollbacks.
 pub(crate) fn record_good_spec(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let is_updated = |member: &MemberObservation| {
-        member.template_hash == observed.desired_template_hash && is_settled(member)
+        member.template_hash == observed.desired_template_hash && is_pod_current(member)
     };
-    let is_good = context.class == Class::Healthy
+    let is_good = context.health == ClusterHealth::Healthy
         && observed.rollback.is_none()
         && voters(observed).len() == desired_voters(context)
         && observed.members.iter().all(is_updated);
@@ -151,8 +151,8 @@ pub(crate) fn roll_back_bad_template(context: &Context<'_>) -> Option<Step> {
         let pod = member.pod.as_ref();
         let since = failing_since(context, member);
         is_canary(context, member)
-            && pod.is_none_or(|pod| !pod.is_ready && is_settled(member))
-            && since.is_some_and(|since| context.is_older(since, limit(member)))
+            && pod.is_none_or(|pod| !pod.is_ready && is_pod_current(member))
+            && since.is_some_and(|since| context.has_elapsed(since, limit(member)))
     };
     let member = observed.members.iter().find(has_failed)?;
     let name = &member.name;
@@ -175,11 +175,11 @@ fn is_in_setup(pod: &PodObservation) -> bool {
     reasons.any(|reason| waiting.starts_with(reason))
 }
 
-/// Whether all members are settled and caught up, so that one can restart.
-fn can_spare_a_member(observed: &Observation) -> bool {
+/// Whether all Pods are current and all members have caught up, so that one can restart.
+fn can_restart_one_member(observed: &Observation) -> bool {
     let voters = voters(observed).len();
     let is_steady =
-        |member: &MemberObservation| is_settled(member) && !is_lagging(observed, member);
+        |member: &MemberObservation| is_pod_current(member) && !is_lagging(observed, member);
     observed.members.iter().all(is_steady)
         && (voters == 1 || stop_keeps_quorum(voters, voters.saturating_sub(1)))
 }
@@ -188,7 +188,7 @@ fn can_spare_a_member(observed: &Observation) -> bool {
 /// is reverted.
 pub(crate) fn restart_failed_member(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
-    let member = observed.members.iter().find(|m| needs_template(context, m))?;
+    let member = observed.members.iter().find(|m| is_down_and_outdated(context, m))?;
     let name = &member.name;
     let why = format!("{name} is not serving and has an older template");
     Some(Step::act(Action::roll(name), why).during(reasons::ROLLING_UPDATE, name))

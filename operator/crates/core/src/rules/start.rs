@@ -3,10 +3,10 @@
 use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{JobPhase, names};
 
-use crate::action::{Action, IdentityChange, Start};
-use crate::classify::listed_of;
+use crate::action::{Action, IdentityChange, StartMode};
+use crate::classify::list_entry_of;
 use crate::observation::{MemberObservation, MemberPhase, Observation, TaskObservation};
-use crate::queries::{waits_for_other_class, with_cause};
+use crate::queries::{is_pending_on_old_storage_class, with_cause};
 use crate::rules::rollout::restart_failed_member;
 use crate::step::{Context, Part, Step};
 
@@ -15,7 +15,7 @@ pub(crate) fn apply_objects(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     if !observed.stale_objects.is_empty() {
         let why = format!("updating {}", observed.stale_objects.join(", "));
-        return Some(Step::act(Action::ApplyStaticObjects, why));
+        return Some(Step::act(Action::ApplySharedObjects, why));
     }
     // A member that starts without its certificate exits immediately; a running one keeps what it has loaded.
     let lacks_certificates = observed.certificates.is_enabled && !observed.certificates.is_ready;
@@ -23,7 +23,7 @@ pub(crate) fn apply_objects(context: &Context<'_>) -> Option<Step> {
         .then(|| Step::hold(Part::Cluster, "the certificates have not been issued yet"))
 }
 
-/// Bootstraps the cluster. The result is empty, so there must be no identity, no StatefulSet and no volume.
+/// Bootstraps a new cluster only if no identity, StatefulSet or volume exists. Also recovers a lost identity.
 pub(crate) fn bootstrap_cluster(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let Some(identity) = &observed.identity else {
@@ -42,7 +42,7 @@ pub(crate) fn bootstrap_cluster(context: &Context<'_>) -> Option<Step> {
     let step = match observed.member(&identity.seed) {
         Some(seed) => start_seed(context, seed),
         None => Step::act(
-            Action::create_member(&identity.seed, Start::Bootstrap),
+            Action::create_member(&identity.seed, StartMode::Bootstrap),
             "bootstrapping the cluster with its first member",
         ),
     };
@@ -53,13 +53,13 @@ pub(crate) fn bootstrap_cluster(context: &Context<'_>) -> Option<Step> {
 /// cluster, because each member may only start with its existing data.
 fn start_orphaned_member(observed: &Observation) -> Option<Step> {
     let name = observed.orphan_claims.first()?;
-    let is_known = observed.responses().next().is_some();
-    let is_leaving = observed.members.iter().any(|member| member.is_deleting);
-    if is_known || is_leaving || restore_task(observed).is_some() {
+    let has_response = observed.responses().next().is_some();
+    let is_terminating = observed.members.iter().any(|member| member.is_deleting);
+    if has_response || is_terminating || restore_task(observed).is_some() {
         return None;
     }
     let why = format!("the identity ConfigMap is missing: starting {name} to read its cluster id");
-    Some(Step::act(Action::create_member(name, Start::Run), why))
+    Some(Step::act(Action::create_member(name, StartMode::Run), why))
 }
 
 /// Returns the running in-place restore task, if any.
@@ -73,7 +73,7 @@ fn restore_task(observed: &Observation) -> Option<&TaskObservation> {
 fn create_identity(observed: &Observation) -> Step {
     if let Some(task) = restore_task(observed) {
         let why = format!(
-            "the ConfigMap {} is gone in the middle of a restore. To begin with an empty cluster, delete the task {}",
+            "the ConfigMap {} was deleted during a restore. To start with an empty cluster, delete the task {}",
             names::identity(&observed.cluster),
             task.name
         );
@@ -82,7 +82,7 @@ fn create_identity(observed: &Observation) -> Step {
     if let Some(advice) = label_advice(observed) {
         return Step::idle(Part::Cluster, advice);
     }
-    let seed = observed.fresh_name.clone();
+    let seed = observed.next_member_name.clone();
     Step::act(Action::CreateIdentity { seed }, "there is no cluster yet")
 }
 
@@ -128,7 +128,7 @@ fn adopt_identity(context: &Context<'_>) -> Step {
                 let why = "the identity ConfigMap is missing: starting this member to read the cluster id";
                 return Step::act(Action::scale(&member.name, 1), why);
             }
-            // They cannot reach a quorum without the members on the unlabelled volumes.
+            // The running members cannot reach a quorum without the members on the unlabelled volumes.
             if let Some(advice) = label_advice(observed) {
                 return Step::idle(Part::Cluster, advice);
             }
@@ -158,7 +158,7 @@ fn start_seed(context: &Context<'_>, seed: &MemberObservation) -> Step {
         // Recording the id marks the cluster as bootstrapped, so first make sure the seed cannot bootstrap again.
         return if is_forming {
             Step::act(
-                Action::set_start(name, Start::Run, Some(response.member_id)),
+                Action::set_start_mode(name, StartMode::Run, Some(response.member_id)),
                 "the first member is serving: it must never start without its data",
             )
         } else {
@@ -168,7 +168,7 @@ fn start_seed(context: &Context<'_>, seed: &MemberObservation) -> Step {
             )
         };
     }
-    if is_forming && waits_for_other_class(context, seed) {
+    if is_forming && is_pending_on_old_storage_class(context, seed) {
         let action = Action::DeleteMember { name: name.clone(), deletes_claim: true };
         let why =
             "the first member is waiting for a volume whose storage class is no longer in the spec";
@@ -176,12 +176,12 @@ fn start_seed(context: &Context<'_>, seed: &MemberObservation) -> Step {
     }
     if seed.desired_replicas == 0 && !context.spec.hibernated {
         Step::act(Action::scale(name, 1), "starting the first member")
-    } else if seed.lacks_config && is_forming {
+    } else if seed.has_config_drift && is_forming {
         Step::act(
-            Action::set_start(name, Start::Bootstrap, None),
+            Action::set_start_mode(name, StartMode::Bootstrap, None),
             "the configuration of the first member is missing",
         )
-    } else if restored_hash(&seed.template_hash) != observed.desired_template_hash {
+    } else if without_restoring_prefix(&seed.template_hash) != observed.desired_template_hash {
         Step::act(
             Action::roll(name),
             "the first member is not serving yet and has an older template",
@@ -193,13 +193,13 @@ fn start_seed(context: &Context<'_>, seed: &MemberObservation) -> Step {
 }
 
 /// Strips the prefix that marks a template as restoring a backup.
-fn restored_hash(hash: &str) -> &str {
+fn without_restoring_prefix(hash: &str) -> &str {
     hash.strip_prefix(names::RESTORING_HASH_PREFIX).unwrap_or(hash)
 }
 
-/// Once a member has started, only lets it restart with its existing data. A member that loses its data is then
+/// Requires a member that has started once to restart with its existing data. A member that loses its data is then
 /// replaced, and never joins twice.
-pub(crate) fn forbid_second_join(context: &Context<'_>) -> Option<Step> {
+pub(crate) fn prevent_rejoin(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let (member, id) = observed
         .members
@@ -209,7 +209,7 @@ pub(crate) fn forbid_second_join(context: &Context<'_>) -> Option<Step> {
         .find_map(|member| Some((member, started_id(observed, member)?)))?;
     let name = &member.name;
     Some(Step::act(
-        Action::set_start(name, Start::Run, Some(id)),
+        Action::set_start_mode(name, StartMode::Run, Some(id)),
         format!("{name} is a member: it must never start without its data"),
     ))
 }
@@ -224,7 +224,7 @@ fn started_id(observed: &Observation, member: &MemberObservation) -> Option<u64>
     if observed.list.is_none() {
         return reported;
     }
-    let listed = listed_of(observed, member)?;
+    let listed = list_entry_of(observed, member)?;
     let has_started = reported.map_or(!listed.name.is_empty(), |id| id == listed.id);
     has_started.then_some(listed.id)
 }
@@ -232,21 +232,21 @@ fn started_id(observed: &Observation, member: &MemberObservation) -> Option<u64>
 /// Rewrites a member's missing or modified configuration, without which it could not restart.
 ///
 /// Skips joining members, which `start_new_member` handles, and removed members, whose configuration
-/// `delete_leftovers` may have deleted just before a crash.
+/// `delete_orphans` may have deleted just before a crash.
 pub(crate) fn restore_config(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let has_left = |member: &MemberObservation| {
-        observed.list.is_some() && listed_of(observed, member).is_none()
+        observed.list.is_some() && list_entry_of(observed, member).is_none()
     };
     let member = observed.members.iter().find(|member| {
-        member.lacks_config
+        member.has_config_drift
             && member.phase == MemberPhase::Running
             && !member.is_deleting
             && !has_left(member)
     })?;
     let name = &member.name;
     Some(Step::act(
-        Action::set_start(name, Start::Run, member.recorded_id),
+        Action::set_start_mode(name, StartMode::Run, member.recorded_id),
         format!("the configuration of {name} is missing or was changed"),
     ))
 }

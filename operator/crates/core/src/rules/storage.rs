@@ -6,9 +6,9 @@ use metastore_operator_api::NospacePolicy;
 use metastore_operator_api::conditions::reasons;
 
 use crate::action::{Action, IdentityChange};
-use crate::classify::Class;
+use crate::classify::ClusterHealth;
 use crate::observation::{AlarmKind, MemberObservation, Observation, ProbeResponse};
-use crate::queries::{is_settled, leader_last, voting_members};
+use crate::queries::{is_pod_current, leader_last, voting_members};
 use crate::schedule::window_is_open;
 use crate::step::{Context, Part, Step};
 
@@ -20,7 +20,7 @@ const RECOMPACT_INTERVAL: Duration = Duration::from_secs(5);
 const COMPACT_AT_PERCENT: u64 = 80;
 /// Quota usage below which the alarm is disarmed.
 const DISARM_BELOW_PERCENT: u64 = 95;
-/// History that an early compaction leaves for watchers and paginated reads.
+/// How much MVCC history an early compaction retains for watchers and paginated reads.
 const MIN_RETENTION: Duration = Duration::from_secs(30);
 /// Automatic expansion rounds up to whole mebibytes.
 const GROWTH_UNIT_BYTES: u64 = 1 << 20;
@@ -47,14 +47,14 @@ pub(crate) fn quota_used_percent(observed: &Observation) -> u64 {
 fn compactable_revision(context: &Context<'_>) -> Option<i64> {
     let observed = context.observed;
     let is_auto = context.spec.recovery.alarms.nospace == NospacePolicy::Auto;
-    let has_quorum = matches!(context.class, Class::Healthy | Class::Degraded);
+    let has_quorum = matches!(context.health, ClusterHealth::Healthy | ClusterHealth::Degraded);
     let revisions =
         voting_members(observed).filter_map(|member| Some(member.probe.response()?.revision));
     revisions.max().filter(|_| is_auto && has_quorum && !observed.is_mirroring())
 }
 
-/// Compacts a store that is approaching its quota, so that writes never fail because of history alone. It records the current
-/// revision first, and compacts up to that revision later.
+/// Compacts a store that is approaching its quota, so that writes never fail because of history alone. It records the
+/// current revision first, and compacts up to that revision later.
 pub(crate) fn compact_before_quota(context: &Context<'_>) -> Option<Step> {
     let (observed, identity) = (context.observed, context.identity);
     let mut revision = compactable_revision(context)?;
@@ -77,11 +77,11 @@ pub(crate) fn compact_before_quota(context: &Context<'_>) -> Option<Step> {
             Some(Step::act(plan(Some(revision)), why))
         }
         Some(_) if !should_compact => Some(Step::act(plan(None), "no early compaction is needed")),
-        Some((revision, at)) if context.is_older(at, MIN_RETENTION) => {
+        Some((revision, at)) if context.has_elapsed(at, MIN_RETENTION) => {
             Some(Step::act(Action::CompactForSpace { revision }, why))
         }
         None if compaction_threshold(used_percent) < threshold => {
-            let change = IdentityChange::UsageFell(used_percent);
+            let change = IdentityChange::UsageDropped(used_percent);
             Some(Step::act(Action::UpdateIdentity(change), "the store has shrunk"))
         }
         _ => None,
@@ -89,18 +89,18 @@ pub(crate) fn compact_before_quota(context: &Context<'_>) -> Option<Step> {
 }
 
 /// Returns the quota usage at which to compact early. If the last compaction left the store nearly full, the next one
-/// waits until half of the remaining room is used: live data cannot be freed, and an undo needs the history.
+/// waits until half of the headroom is used: live data cannot be freed, and an undo needs the history.
 fn compaction_threshold(compacted_percent: u64) -> u64 {
-    let room = 100_u64.saturating_sub(compacted_percent);
-    COMPACT_AT_PERCENT.max(compacted_percent.saturating_add((room / 2).max(1)))
+    let headroom = 100_u64.saturating_sub(compacted_percent);
+    COMPACT_AT_PERCENT.max(compacted_percent.saturating_add((headroom / 2).max(1)))
 }
 
 /// Handles a NOSPACE alarm: compacts, then disarms the alarm if there is room, and otherwise expands the volumes. The
 /// quota counts data rather than file size, so no defragmentation is needed.
-pub(crate) fn free_full_store(context: &Context<'_>) -> Option<Step> {
+pub(crate) fn handle_nospace_alarm(context: &Context<'_>) -> Option<Step> {
     let (observed, identity) = (context.observed, context.identity);
     let Some(alarm) = observed.alarm(AlarmKind::Nospace) else {
-        let end = Action::UpdateIdentity(IdentityChange::ReclaimEnded);
+        let end = Action::UpdateIdentity(IdentityChange::ReclaimFinished);
         return identity.reclaim_started.map(|_| Step::act(end, "all alarms are cleared"));
     };
     let revision = compactable_revision(context)?;
@@ -110,17 +110,18 @@ pub(crate) fn free_full_store(context: &Context<'_>) -> Option<Step> {
     let Some(compacted_at) = identity.reclaim_started else {
         return act(compact, "the store is full: compacting its history");
     };
-    // Members report up to twice the size that the quota counts, so the usage at alarm time defines "full".
+    // Members report up to twice the size that the quota counts, so treat the usage at the alarm as 100%.
     let full_percent = identity.full_percent.clamp(100, 200);
     if quota_used_percent(observed) < full_percent * DISARM_BELOW_PERCENT / 100 {
         return act(Action::Disarm(*alarm), "the store is below its quota again");
     }
     // Only deletions advance the revision of a full store.
-    if revision > identity.compacted_revision && context.is_older(compacted_at, RECOMPACT_INTERVAL)
+    if revision > identity.compacted_revision
+        && context.has_elapsed(compacted_at, RECOMPACT_INTERVAL)
     {
         return act(compact, "keys were deleted from the full store: compacting again");
     }
-    grow_full_store(context)
+    expand_full_store(context)
 }
 
 /// Tells the user how to free a full store when no other rule can.
@@ -131,9 +132,9 @@ pub(crate) fn report_full_store(context: &Context<'_>) -> Option<Step> {
 
 /// Expands one volume of a store that is full of live data.
 ///
-/// `grow_volume` then expands the others, and `restart_outdated_member` applies the matching quota. Only after that
+/// `expand_undersized_volume` then expands the others, and `restart_outdated_member` raises the quota. Only then
 /// can the store be expanded again.
-fn grow_full_store(context: &Context<'_>) -> Option<Step> {
+fn expand_full_store(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let policy = context.spec.storage.auto_grow.as_ref()?;
     // An explicit quota does not grow with the volumes.
@@ -141,26 +142,26 @@ fn grow_full_store(context: &Context<'_>) -> Option<Step> {
         return None;
     }
     let size = observed.desired_storage_bytes;
-    let has_grown = |member: &MemberObservation| {
+    let is_expanded = |member: &MemberObservation| {
         let claim = member.claim.as_ref();
         member.template_hash == observed.desired_template_hash
-            && is_settled(member)
+            && is_pod_current(member)
             && member.probe.response().is_some()
             && claim.is_some_and(|claim| claim.requested_bytes.min(claim.capacity_bytes) >= size)
     };
     let step_bytes = size / 100 * u64::from(policy.step_percent);
     let next = (size + step_bytes.max(1)).next_multiple_of(GROWTH_UNIT_BYTES);
     let next = next.min(policy.max_size.units()?);
-    if next <= size || !voting_members(observed).all(has_grown) {
+    if next <= size || !voting_members(observed).all(is_expanded) {
         return None;
     }
     let name = &voting_members(observed).next()?.name;
     let why = "the store is full, and reclaiming space did not help: expanding its volumes";
-    Some(Step::act(Action::grow_claim(name, next), why).during(reasons::EXPANDING_STORAGE, name))
+    Some(Step::act(Action::expand_volume(name, next), why).during(reasons::EXPANDING_STORAGE, name))
 }
 
 /// Expands a volume that is smaller than desired.
-pub(crate) fn grow_volume(context: &Context<'_>) -> Option<Step> {
+pub(crate) fn expand_undersized_volume(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let size = observed.desired_storage_bytes;
     let member = observed.members.iter().find(|member| {
@@ -169,7 +170,7 @@ pub(crate) fn grow_volume(context: &Context<'_>) -> Option<Step> {
     })?;
     let name = &member.name;
     let why = format!("expanding the volume of {name}");
-    Some(Step::act(Action::grow_claim(name, size), why).during(reasons::EXPANDING_STORAGE, name))
+    Some(Step::act(Action::expand_volume(name, size), why).during(reasons::EXPANDING_STORAGE, name))
 }
 
 /// Defragments members to return free space to their volumes, one at a time and the leader last.
@@ -178,7 +179,7 @@ pub(crate) fn defragment(context: &Context<'_>) -> Option<Step> {
     let maintenance = &context.spec.maintenance;
     let policy = &maintenance.defrag;
     if policy.when_free_percent == 0
-        || context.class != Class::Healthy
+        || context.health != ClusterHealth::Healthy
         || !window_is_open(&maintenance.window, context.now)
     {
         return None;
@@ -192,7 +193,7 @@ pub(crate) fn defragment(context: &Context<'_>) -> Option<Step> {
     };
     let is_due = |member: &&MemberObservation| {
         let last = member.defragmented_at;
-        last.is_none_or(|at| context.is_older(at, DEFRAGMENT_INTERVAL))
+        last.is_none_or(|at| context.has_elapsed(at, DEFRAGMENT_INTERVAL))
             && member.probe.response().is_some_and(is_fragmented)
     };
     let member = leader_last(observed, observed.members.iter().filter(is_due))?;

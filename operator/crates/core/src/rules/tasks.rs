@@ -6,20 +6,20 @@ use metastore_operator_api::conditions::{self, reasons};
 use metastore_operator_api::{ClusterStatus, JobPhase, MirrorPhase, TaskSpec};
 
 use crate::action::{Action, IdentityChange, TaskStep};
-use crate::classify::{Class, is_healthy, member_of};
+use crate::classify::{ClusterHealth, is_healthy, member_of};
 use crate::damage::damage;
 use crate::observation::{Login, TaskObservation};
 use crate::queries::{
-    failing_since, failure_reason, leader_last, listed_as, may_remove, next_leader,
+    failing_since, failure_reason, leader_last, list_entry_named, may_remove, next_leader,
 };
 use crate::step::{Context, Step};
 
-/// A member that is merely restarting is back within this time.
-const BROKEN_AFTER: Duration = Duration::from_secs(60);
+/// How long a member must be down before a task treats it as failed rather than restarting.
+const RESTART_GRACE_PERIOD: Duration = Duration::from_secs(60);
 
 /// Enables or disables authentication to match the spec.
 pub(crate) fn reconcile_auth(context: &Context<'_>) -> Option<Step> {
-    if context.class != Class::Healthy || context.observed.is_mirroring() {
+    if context.health != ClusterHealth::Healthy || context.observed.is_mirroring() {
         return None;
     }
     match (context.spec.auth.enabled, context.observed.is_auth_enabled?) {
@@ -35,7 +35,7 @@ pub(crate) fn reconcile_auth(context: &Context<'_>) -> Option<Step> {
             Login::RootPasswordChanged => {
                 Some(Step::act(Action::SetRootPassword, "the root Secret has a new password"))
             }
-            Login::Unknown | Login::Operator | Login::Refused => None,
+            Login::Unknown | Login::Operator | Login::Rejected => None,
         },
         (false, true) => Some(
             Step::act(Action::DisableAuth, "disabling authentication")
@@ -53,24 +53,24 @@ pub(crate) fn replace_broken_member(context: &Context<'_>) -> Option<Step> {
     let mut tasks = observed.tasks.iter();
     let (task, name) =
         tasks.find_map(|task| Some((task, &task.spec.replace_member.as_ref()?.member)))?;
-    let has_begun = task.status.phase != JobPhase::Pending;
-    let Some(voter) = listed_as(observed, name) else {
+    let has_started = task.status.phase != JobPhase::Pending;
+    let Some(voter) = list_entry_named(observed, name) else {
         let members: Vec<_> = list.iter().map(|member| member.name.as_str()).collect();
         let result = format!("there is no member {name}; members are {}", members.join(", "));
-        return (!has_begun).then(|| finish(task, JobPhase::Failed, result));
+        return (!has_started).then(|| finish(task, JobPhase::Failed, result));
     };
-    let is_broken = || {
+    let has_failed = || {
         let member = member_of(observed, voter);
         let since = member.and_then(|member| failing_since(context, member));
-        // A user who distrusts the disk need not wait for its repair.
+        // An explicit request replaces a corrupt member without waiting for it to repair itself.
         member.is_some_and(|member| damage(observed, member).is_some())
             || failure_reason(context, voter).is_some()
-            || since.is_some_and(|since| context.is_older(since, BROKEN_AFTER))
+            || since.is_some_and(|since| context.has_elapsed(since, RESTART_GRACE_PERIOD))
     };
-    if is_healthy(observed, voter) || !is_broken() || !may_remove(context, voter) {
+    if is_healthy(observed, voter) || !has_failed() || !may_remove(context, voter) {
         return None;
     }
-    if !has_begun {
+    if !has_started {
         return Some(step(task, TaskStep::Begin, "starting"));
     }
     let why = format!("task {}: {name} is not serving", task.name);
@@ -108,7 +108,10 @@ pub(crate) fn run_task(context: &Context<'_>) -> Option<Step> {
         return Some(end_recovery(task));
     }
     // Handled by `restore_in_place` and `run_undo`.
-    if spec.restore_in_place.is_some() || spec.undo.is_some() || context.class != Class::Healthy {
+    if spec.restore_in_place.is_some()
+        || spec.undo.is_some()
+        || context.health != ClusterHealth::Healthy
+    {
         return None;
     }
     if task.status.phase == JobPhase::Pending {
@@ -227,7 +230,7 @@ fn move_leader(context: &Context<'_>, task: &TaskObservation, to: &str) -> Optio
     let observed = context.observed;
     let from = observed.leader_id()?;
     let (next, failure) = if to.is_empty() {
-        // The task recorded who was leader when it started.
+        // `completed_members` holds the member that was leader when the task started.
         if let (Some(before), Some(leader)) =
             (task.status.completed_members.first(), observed.leader_name())
             && *before != leader
@@ -249,7 +252,7 @@ fn move_leader(context: &Context<'_>, task: &TaskObservation, to: &str) -> Optio
     })
 }
 
-/// Marks a member for replacement by `add_voter` and `remove_surplus_voter`. The task finishes once it is gone.
+/// Marks a member for replacement by `add_voter` and `remove_surplus_voter`. Succeeds once the member is gone.
 fn replace_member(context: &Context<'_>, task: &TaskObservation, member: &str) -> Option<Step> {
     if context.observed.member(member).is_none() {
         let result = format!("{member} was replaced");

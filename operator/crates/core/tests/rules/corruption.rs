@@ -21,11 +21,11 @@ impl Reconciler {
     fn new(replicas: u64) -> Self {
         let (spec, observed) = healthy(replicas);
         let mut reconciler = Self { spec, observed, now: now(), events: Vec::new() };
-        reconciler.after(0);
+        reconciler.reconcile_after(0);
         reconciler
     }
 
-    fn after(&mut self, seconds: u64) -> Decision {
+    fn reconcile_after(&mut self, seconds: u64) -> Decision {
         self.now = self.now.checked_add(Duration::from_secs(seconds)).unwrap();
         let decision = decide(&self.spec, &self.observed, self.now);
         let events = storage_events(&self.observed, &decision.status);
@@ -36,25 +36,26 @@ impl Reconciler {
 
     #[track_caller]
     fn waits_after(&mut self, seconds: u64) -> Decision {
-        let decision = self.after(seconds);
+        let decision = self.reconcile_after(seconds);
         assert!(is_wait(&decision), "{:?}: {}", decision.action, decision.why);
         decision
     }
 
     #[track_caller]
     fn replaces_after(&mut self, seconds: u64, name: &str) {
-        let begins = Action::UpdateIdentity(IdentityChange::ReplacementStarted(name.into()));
-        assert_eq!(self.after(seconds).action, begins);
+        let start_replacement =
+            Action::UpdateIdentity(IdentityChange::ReplacementStarted(name.into()));
+        assert_eq!(self.reconcile_after(seconds).action, start_replacement);
     }
 
-    /// The member still responds, but its Pod is not ready.
+    /// Marks the member's storage as corrupt. The member still responds, but its Pod is not ready.
     fn corrupt(&mut self, id: usize, message: &str) {
         let member = &mut self.observed.members[id - 1];
         member.storage = StorageState::Corrupt(message.into());
         member.pod.as_mut().unwrap().is_ready = false;
     }
 
-    /// The member's client port is closed, so other members relay its storage state.
+    /// Simulates a member whose client port is closed and whose storage state is relayed by its peers.
     fn set_relayed_state(&mut self, id: usize, storage: StorageState) {
         fail(&mut self.observed, id);
         self.observed.members[id - 1].storage = storage;
@@ -74,7 +75,7 @@ fn repairing_member_is_reported_but_not_replaced_or_restarted() {
     reconciler.observed.desired_template_hash = "new".into();
     let decision = reconciler.waits_after(1);
     assert_eq!(decision.status.members[2].state, MemberState::Corrupt);
-    assert_eq!(state_of(&decision, "Degraded"), ("True".into(), "StorageCorrupt".into()));
+    assert_eq!(condition_of(&decision, "Degraded"), ("True".into(), "StorageCorrupt".into()));
     // The member restarts itself.
     reconciler.set_relayed_state(3, StorageState::Unknown);
     reconciler.waits_after(600);
@@ -82,7 +83,10 @@ fn repairing_member_is_reported_but_not_replaced_or_restarted() {
     let decision = reconciler.waits_after(600);
     assert_eq!(decision.status.members[2].state, MemberState::Repairing);
     assert_eq!(decision.status.members[2].message.as_deref(), Some(CATCHING_UP));
-    assert_eq!(state_of(&decision, "StorageHealthy"), ("False".into(), "StorageRepairing".into()));
+    assert_eq!(
+        condition_of(&decision, "StorageHealthy"),
+        ("False".into(), "StorageRepairing".into())
+    );
     // The repair has finished, but the Pod is not ready yet.
     reconciler.observed.desired_template_hash = HASH.into();
     reconciler.set_relayed_state(3, StorageState::Intact);
@@ -132,7 +136,7 @@ fn a_member_that_crashes_in_each_repair_is_replaced() {
 }
 
 #[test]
-fn disks_that_keep_failing_are_replaced_and_do_not_block_each_other() {
+fn members_with_failing_disks_do_not_block_each_others_replacement() {
     let mut reconciler = Reconciler::new(5);
     reconciler.corrupt(4, DISK_FAILING);
     reconciler.corrupt(5, DISK_FAILING);
@@ -160,7 +164,7 @@ fn intact_member_is_kept_while_another_is_corrupt() {
     reconciler.corrupt(4, DISK_FAILING);
     reconciler.waits_after(0);
     reconciler.observed.members[3] = member(4);
-    assert!(matches!(reconciler.after(1).action, Action::RemoveMember { id: 2, .. }));
+    assert!(matches!(reconciler.reconcile_after(1).action, Action::RemoveMember { id: 2, .. }));
 }
 
 #[test]
@@ -168,7 +172,7 @@ fn scale_in_removes_the_corrupt_member_first() {
     let mut reconciler = Reconciler::new(5);
     reconciler.spec.replicas = 3;
     reconciler.corrupt(4, AWAITING_REPAIR);
-    assert!(matches!(reconciler.after(0).action, Action::RemoveMember { id: 4, .. }));
+    assert!(matches!(reconciler.reconcile_after(0).action, Action::RemoveMember { id: 4, .. }));
     reconciler.corrupt(5, AWAITING_REPAIR);
     reconciler.waits_after(1);
 }
@@ -178,7 +182,7 @@ fn corrupt_learner_is_not_promoted_and_intact_learner_is_kept() {
     let mut reconciler = Reconciler::new(2);
     reconciler.spec.replicas = 3;
     reconciler.observed.list.as_mut().unwrap()[1].is_learner = true;
-    assert!(matches!(reconciler.after(0).action, Action::Promote { id: 2, .. }));
+    assert!(matches!(reconciler.reconcile_after(0).action, Action::Promote { id: 2, .. }));
     reconciler.corrupt(2, AWAITING_REPAIR);
     reconciler.waits_after(1);
     reconciler.observed.members[1] = member(2);
@@ -194,7 +198,7 @@ fn task_replaces_a_corrupt_member_immediately() {
     let replace_member = Some(ReplaceMemberTask { member: "m3".into() });
     reconciler.observed.tasks = vec![task(TaskSpec { replace_member, ..TaskSpec::default() })];
     reconciler.observed.tasks[0].status.phase = JobPhase::Running;
-    assert!(matches!(reconciler.after(0).action, Action::RemoveMember { id: 3, .. }));
+    assert!(matches!(reconciler.reconcile_after(0).action, Action::RemoveMember { id: 3, .. }));
 }
 
 #[test]
@@ -203,7 +207,7 @@ fn corrupt_member_can_be_the_survivor_only_if_no_intact_member_responds() {
         let desired = RecoverQuorumTask { accept_data_loss: "7".into(), survivor: survivor.into() };
         let spec = TaskSpec { recover_quorum: Some(desired), ..TaskSpec::default() };
         reconciler.observed.tasks = vec![task(spec)];
-        match reconciler.after(1).action {
+        match reconciler.reconcile_after(1).action {
             Action::Task { step, .. } => step,
             other => panic!("{other:?}"),
         }
@@ -226,9 +230,9 @@ fn corrupt_member_can_be_the_survivor_only_if_no_intact_member_responds() {
 fn password_reset_waits_for_a_repair() {
     let mut reconciler = Reconciler::new(3);
     reconciler.spec.auth.enabled = true;
-    reconciler.observed.login = Login::Refused;
+    reconciler.observed.login = Login::Rejected;
     reconciler.repair(3);
     reconciler.waits_after(0);
     reconciler.observed.members[2] = member(3);
-    assert!(matches!(reconciler.after(1).action, Action::ResetRootPassword { .. }));
+    assert!(matches!(reconciler.reconcile_after(1).action, Action::ResetRootPassword { .. }));
 }

@@ -27,7 +27,7 @@ fn with_history() -> (ClusterSpec, Observation) {
     (spec, observed)
 }
 
-/// Decides at `now() + seconds` and stores the status. Returns the BackupHealthy condition as one line.
+/// Reconciles at `now() + seconds` and stores the status. Returns the BackupHealthy condition as one line.
 fn backup_health(spec: &ClusterSpec, observed: &mut Observation, seconds: u64) -> String {
     observed.previous = decide(spec, observed, now() + Duration::from_secs(seconds)).status;
     let mut all = observed.previous.conditions.iter();
@@ -99,9 +99,9 @@ fn gap_is_reported_for_a_day() {
 }
 
 #[test]
-fn test_restore_runs_daily_and_a_failure_persists_until_it_succeeds() {
+fn test_restore_runs_daily_and_failure_is_reported_until_the_next_success() {
     let (spec, mut observed) = with_history();
-    let starts = |observed: &Observation, seconds| {
+    let is_due = |observed: &Observation, seconds| {
         decide(&spec, observed, now() + Duration::from_secs(seconds)).action
             == Action::VerifyHistory
     };
@@ -110,18 +110,18 @@ fn test_restore_runs_daily_and_a_failure_persists_until_it_succeeds() {
         &backup_health(&spec, &mut observed, 0),
         &["False VerificationFailed", "the data differs"],
     );
-    assert!(!starts(&observed, 0));
+    assert!(!is_due(&observed, 0));
     observed.history.test_restore = JobState::Missing;
     assert_contains(&backup_health(&spec, &mut observed, 0), &["False VerificationFailed"]);
-    assert!(starts(&observed, 0));
+    assert!(is_due(&observed, 0));
     observed.history.test_restore = JobState::Succeeded(JobReport::Verify(VerifyReport::default()));
     assert_contains(&backup_health(&spec, &mut observed, 0), &["True"]);
     backup_health(&spec, &mut observed, 100);
     assert_eq!(observed.previous.history.clone().unwrap().last_verified.unwrap().0, now());
     observed.history.test_restore = JobState::Missing;
-    assert!(!starts(&observed, DAY - 1) && starts(&observed, DAY));
+    assert!(!is_due(&observed, DAY - 1) && is_due(&observed, DAY));
     observed.history.reports = vec![report(100)];
-    assert!(!starts(&observed, DAY), "the store lacks the revision to compare");
+    assert!(!is_due(&observed, DAY), "the revision to compare is not archived yet");
 }
 
 #[test]
@@ -177,7 +177,7 @@ fn undo_runs_one_job_and_reports_its_result() {
         observed.tasks = vec![TaskObservation { job, status, ..undo() }];
         step_of(&spec, &observed)
     };
-    let end = |job| match step(JobPhase::Running, job) {
+    let outcome = |job| match step(JobPhase::Running, job) {
         Some(TaskStep::Finish { phase, result } | TaskStep::FinishUndo { phase, result, .. }) => {
             format!("{phase:?}: {result}")
         }
@@ -187,15 +187,15 @@ fn undo_runs_one_job_and_reports_its_result() {
         let report = UndoStatus { revision: 9, written: 2, not_written, ..UndoStatus::default() };
         JobState::Succeeded(JobReport::Undo(report))
     };
-    assert_eq!(step(JobPhase::Pending, JobState::Running), Some(TaskStep::Note(None)));
+    assert_eq!(step(JobPhase::Pending, JobState::Running), Some(TaskStep::ReportProgress(None)));
     assert_eq!(step(JobPhase::Running, JobState::Running), None);
-    let waits = step(JobPhase::Running, JobState::Waiting("a quota".into()));
-    assert_eq!(waits, Some(TaskStep::Note(Some("waiting: a quota".into()))));
-    assert_contains(&end(JobState::Missing), &["Failed: its Job is gone"]);
-    assert_eq!(end(JobState::Failed("compacted".into())), "Failed: compacted");
-    assert_eq!(end(report(0)), "Succeeded: wrote 2 keys, as of revision 9");
-    assert_contains(&end(report(1)), &["Failed", "could not write 1"]);
-    assert!(undo().spec.is_kept());
+    let waiting = step(JobPhase::Running, JobState::Waiting("a quota".into()));
+    assert_eq!(waiting, Some(TaskStep::ReportProgress(Some("waiting: a quota".into()))));
+    assert_contains(&outcome(JobState::Missing), &["Failed: its Job is gone"]);
+    assert_eq!(outcome(JobState::Failed("compacted".into())), "Failed: compacted");
+    assert_eq!(outcome(report(0)), "Succeeded: wrote 2 keys, as of revision 9");
+    assert_contains(&outcome(report(1)), &["Failed", "could not write 1"]);
+    assert!(undo().spec.is_exempt_from_ttl());
 }
 
 #[test]

@@ -8,10 +8,10 @@ use super::*;
 const HOSTNAME: &str = "kubernetes.io/hostname";
 
 /// Creates nodes n0, n1, … in `zones` and places the members on the nodes with the given indexes.
-fn placed(zones: &[&str], nodes: [usize; 3]) -> (ClusterSpec, Observation) {
+fn cluster_on_nodes(zones: &[&str], nodes: [usize; 3]) -> (ClusterSpec, Observation) {
     let (spec, mut observed) = healthy(3);
-    for (number, zone) in zones.iter().enumerate() {
-        let name = format!("n{number}");
+    for (index, zone) in zones.iter().enumerate() {
+        let name = format!("n{index}");
         let labels = from_value(json!({HOSTNAME: name, "topology.kubernetes.io/zone": zone}));
         observed.nodes.push(NodeObservation {
             name,
@@ -26,7 +26,7 @@ fn placed(zones: &[&str], nodes: [usize; 3]) -> (ClusterSpec, Observation) {
 }
 
 /// Pins m2's volume to `nodes`.
-fn pin(observed: &mut Observation, nodes: &[&str]) {
+fn pin_volume(observed: &mut Observation, nodes: &[&str]) {
     let term = json!({"matchExpressions": [{"key": HOSTNAME, "operator": "In", "values": nodes}]});
     let affinity = from_value(json!({"nodeSelectorTerms": [term]})).unwrap();
     observed.members[1].claim.as_mut().unwrap().node_affinity = Some(affinity);
@@ -34,12 +34,12 @@ fn pin(observed: &mut Observation, nodes: &[&str]) {
 
 #[test]
 fn a_member_is_replaced_when_its_volume_cannot_leave_a_cordoned_node() {
-    let (mut spec, mut observed) = placed(&["a"; 4], [0, 1, 2]);
+    let (mut spec, mut observed) = cluster_on_nodes(&["a"; 4], [0, 1, 2]);
     observed.identity.as_mut().unwrap().replacements = vec![("m0".into(), ago(60))];
     observed.nodes[1].is_cordoned = true;
-    pin(&mut observed, &["n1", "n3"]);
-    assert!(is_wait(&decide(&spec, &observed, now())), "its Pod can move");
-    pin(&mut observed, &["n1"]);
+    pin_volume(&mut observed, &["n1", "n3"]);
+    assert!(is_wait(&decide(&spec, &observed, now())), "the Pod can move to n3");
+    pin_volume(&mut observed, &["n1"]);
     let replace = Action::UpdateIdentity(IdentityChange::Relocate("m2".into()));
     assert_eq!(decide(&spec, &observed, now()).action, replace);
     spec.recovery.member_replacement.enabled = false;
@@ -50,17 +50,17 @@ fn a_member_is_replaced_when_its_volume_cannot_leave_a_cordoned_node() {
 }
 
 #[test]
-fn a_drained_member_does_not_wait_for_the_hourly_limit() {
-    let (spec, mut observed) = placed(&["a"; 4], [0, 1, 2]);
+fn drained_member_is_exempt_from_the_hourly_replacement_limit() {
+    let (spec, mut observed) = cluster_on_nodes(&["a"; 4], [0, 1, 2]);
     observed.identity.as_mut().unwrap().replacements = vec![("m0".into(), ago(600))];
-    pin(&mut observed, &["n1"]);
+    pin_volume(&mut observed, &["n1"]);
     fail(&mut observed, 2);
     observed.members[1].pod.as_mut().unwrap().node = None;
     unhealthy_for(&mut observed, "m2", 301);
     let is_removed = |observed: &Observation, now| {
         matches!(decide(&spec, observed, now).action, Action::RemoveMember { id: 2, .. })
     };
-    assert!(!is_removed(&observed, now()), "the node is schedulable, so this is a failure");
+    assert!(!is_removed(&observed, now()), "not a drain, so the hourly limit applies");
     observed.nodes[1].is_cordoned = true;
     assert!(is_removed(&observed, now()));
     assert!(!is_removed(&observed, ago(10)), "the node may only be rebooting");
@@ -82,9 +82,9 @@ fn colocated_quorum_is_reported_and_rebalanced_if_possible() {
         (&[], [0, 0, 1], "QuorumOnOneNode", None),
     ];
     for (zones, nodes, reason, moved) in cases {
-        let (spec, mut observed) = placed(zones, nodes);
+        let (spec, mut observed) = cluster_on_nodes(zones, nodes);
         let first = decide(&spec, &observed, ago(600));
-        assert_eq!(state_of(&first, "MembersSpread").1, reason, "{zones:?} {nodes:?}");
+        assert_eq!(condition_of(&first, "MembersSpread").1, reason, "{zones:?} {nodes:?}");
         observed.previous = first.status;
         assert!(is_wait(&decide(&spec, &observed, ago(1))));
         let found = match decide(&spec, &observed, now()).action {
@@ -97,7 +97,7 @@ fn colocated_quorum_is_reported_and_rebalanced_if_possible() {
 
 #[test]
 fn rebalancing_needs_an_eligible_node_and_backs_off() {
-    let (mut spec, mut observed) = placed(&["a", "b", "c"], [0, 0, 1]);
+    let (mut spec, mut observed) = cluster_on_nodes(&["a", "b", "c"], [0, 0, 1]);
     observed.previous = decide(&spec, &observed, ago(9000)).status;
     observed.nodes[2].taints = from_value(json!([{"key": "gpu", "effect": "NoSchedule"}])).unwrap();
     assert!(is_wait(&decide(&spec, &observed, now())));
@@ -114,14 +114,14 @@ fn rebalancing_needs_an_eligible_node_and_backs_off() {
 
 #[test]
 fn a_cordon_does_not_move_a_quorum_onto_one_node() {
-    let (spec, mut observed) = placed(&["a"; 3], [0, 1, 2]);
+    let (spec, mut observed) = cluster_on_nodes(&["a"; 3], [0, 1, 2]);
     observed.nodes[1].is_cordoned = true;
-    pin(&mut observed, &["n1"]);
+    pin_volume(&mut observed, &["n1"]);
     assert!(is_wait(&decide(&spec, &observed, now())));
 }
 
-/// Decides on an identity change, and applies it.
-fn record(spec: &ClusterSpec, observed: &mut Observation) -> IdentityChange {
+/// Expects the next action to be an identity change, and applies that change.
+fn apply_next_change(spec: &ClusterSpec, observed: &mut Observation) -> IdentityChange {
     let action = decide(spec, observed, now()).action;
     let Action::UpdateIdentity(change) = action else { panic!("{action:?}") };
     observed.identity =
@@ -139,10 +139,10 @@ fn add_pending_learner(observed: &mut Observation) {
 #[test]
 fn relocation_is_cancelled_on_uncordon_or_a_stuck_learner() {
     for is_stuck in [false, true] {
-        let (spec, mut observed) = placed(&["a"; 4], [0, 1, 2]);
+        let (spec, mut observed) = cluster_on_nodes(&["a"; 4], [0, 1, 2]);
         observed.nodes[1].is_cordoned = true;
-        pin(&mut observed, &["n1"]);
-        let start = record(&spec, &mut observed);
+        pin_volume(&mut observed, &["n1"]);
+        let start = apply_next_change(&spec, &mut observed);
         add_pending_learner(&mut observed);
         assert!(is_wait(&decide(&spec, &observed, now())));
         if is_stuck {
@@ -150,7 +150,7 @@ fn relocation_is_cancelled_on_uncordon_or_a_stuck_learner() {
         } else {
             observed.nodes[1].is_cordoned = false;
         }
-        record(&spec, &mut observed);
+        apply_next_change(&spec, &mut observed);
         let action = decide(&spec, &observed, now()).action;
         assert_eq!(action, Action::RemoveMember { id: 4, name: "m4".into() });
         observed.members.pop();
@@ -162,12 +162,12 @@ fn relocation_is_cancelled_on_uncordon_or_a_stuck_learner() {
 }
 
 #[test]
-fn a_rebalance_ends_when_the_better_node_is_gone() {
-    let (spec, mut observed) = placed(&["a", "b", "c"], [0, 0, 1]);
+fn rebalance_is_cancelled_when_the_target_node_is_deleted() {
+    let (spec, mut observed) = cluster_on_nodes(&["a", "b", "c"], [0, 0, 1]);
     observed.previous = decide(&spec, &observed, ago(9000)).status;
-    record(&spec, &mut observed);
+    apply_next_change(&spec, &mut observed);
     add_pending_learner(&mut observed);
     assert!(is_wait(&decide(&spec, &observed, now())));
     observed.nodes.pop();
-    assert_eq!(record(&spec, &mut observed), IdentityChange::Replacing(None));
+    assert_eq!(apply_next_change(&spec, &mut observed), IdentityChange::Replacing(None));
 }

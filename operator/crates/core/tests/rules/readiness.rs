@@ -26,7 +26,7 @@ fn change_template(observed: &mut Observation) {
 }
 
 #[test]
-fn a_cluster_is_ready_only_when_it_serves_its_spec() {
+fn kstatus_reflects_the_cluster_state() {
     type Change = fn(&mut ClusterSpec, &mut Observation);
     let cases: &[(Change, &str)] = &[
         (|_, _| {}, "Ready AsExpected"),
@@ -106,11 +106,11 @@ fn an_operation_stalls_at_its_deadline_or_when_it_is_forbidden() {
 fn cluster_is_available_while_its_service_has_a_ready_endpoint() {
     let (spec, mut observed) = healthy(3);
     observed.stale_objects = vec!["Service/c".into()];
-    assert_eq!(state_of(&decide(&spec, &observed, now()), "Available").0, "True");
+    assert_eq!(condition_of(&decide(&spec, &observed, now()), "Available").0, "True");
     for member in &mut observed.members {
         member.pod.as_mut().unwrap().is_ready = false;
     }
-    assert_eq!(state_of(&decide(&spec, &observed, now()), "Available").0, "False");
+    assert_eq!(condition_of(&decide(&spec, &observed, now()), "Available").0, "False");
 }
 
 #[test]
@@ -124,10 +124,10 @@ fn a_restore_in_place_succeeds_only_after_the_last_restart_of_its_member() {
         min_revision: 0,
         is_clearing: false,
     });
-    let end = Action::UpdateIdentity(IdentityChange::RestoreEnded);
-    assert_eq!(decide(&spec, &observed, now()).action, end);
+    let finished = Action::UpdateIdentity(IdentityChange::RestoreFinished);
+    assert_eq!(decide(&spec, &observed, now()).action, finished);
     observed.members[0].pod.as_mut().unwrap().template_hash = "restoring-hash".into();
-    assert_ne!(decide(&spec, &observed, now()).action, end);
+    assert_ne!(decide(&spec, &observed, now()).action, finished);
 }
 
 #[test]
@@ -156,7 +156,7 @@ fn removing_bootstrap_restore_is_rejected_until_the_seed_has_its_data() {
     let identity = observed.identity.as_mut().unwrap();
     (identity.cluster_id, identity.restored) = (None, Some("n/c/7/b.db".into()));
     observed.members[0].phase = MemberPhase::Forming;
-    assert_eq!(state_of(&decide(&spec, &observed, now()), "Accepted").0, "True");
+    assert_eq!(condition_of(&decide(&spec, &observed, now()), "Accepted").0, "True");
     fail(&mut observed, 1);
     observed.list = None;
     observed.desired_template_hash = "new".into();
@@ -165,9 +165,9 @@ fn removing_bootstrap_restore_is_rejected_until_the_seed_has_its_data() {
     assert_eq!(kstatus(&decision.status), "Stalled InvalidSpec");
 }
 
-/// Otherwise the corrected task would be reported as ready without having run.
+/// If they were recorded, a corrected task with the same name would be reported as ready without having run.
 #[test]
-fn unstarted_tasks_and_dry_runs_do_not_use_up_their_name() {
+fn unstarted_tasks_and_dry_runs_are_not_recorded_as_started() {
     let is_recorded = |dry_run, step| {
         let undo = Some(UndoTask { dry_run, ..UndoTask::default() });
         let task = MetaStoreTask::new("t", TaskSpec { undo, ..TaskSpec::default() });
@@ -192,7 +192,7 @@ fn a_certificate_is_unhealthy_only_once_its_renewal_is_overdue() {
         observed.certificates.is_ready = true;
         observed.certificates.next_expiry = Some(now() + Duration::from_secs(hours_left * 3600));
         let (status, _) =
-            state_of(&decide(&spec, &observed, now()), conditions::CERTIFICATES_READY);
+            condition_of(&decide(&spec, &observed, now()), conditions::CERTIFICATES_READY);
         assert_eq!(status, expected, "{hours_left} h of {duration}");
     }
 }

@@ -7,8 +7,8 @@ use super::*;
 
 const ALARM: Alarm = Alarm { member_id: 2, kind: AlarmKind::Nospace };
 
-/// Makes all members report `revision` and `percent` of the quota in use. Their files exceed the quota.
-fn report(observed: &mut Observation, revision: i64, percent: i64) {
+/// Sets each member's revision, and its in-use size to `percent` of the quota. The size on disk exceeds the quota.
+fn set_usage(observed: &mut Observation, revision: i64, percent: i64) {
     for member in &mut observed.members {
         if let Probe::Responded(response) = &mut member.probe {
             response.revision = revision;
@@ -18,8 +18,8 @@ fn report(observed: &mut Observation, revision: i64, percent: i64) {
     }
 }
 
-/// Decides at `now() + seconds` and records the action in the identity.
-fn pass(spec: &ClusterSpec, observed: &mut Observation, seconds: u64) -> Action {
+/// Reconciles at `now() + seconds` and records the action in the cluster's `Identity`.
+fn reconcile(spec: &ClusterSpec, observed: &mut Observation, seconds: u64) -> Action {
     let now = now() + Duration::from_secs(seconds);
     let action = decide(spec, observed, now).action;
     let change = match &action {
@@ -32,22 +32,22 @@ fn pass(spec: &ClusterSpec, observed: &mut Observation, seconds: u64) -> Action 
     action
 }
 
-/// With small values, members report up to twice the size that the quota counts.
+/// With small values, the reported in-use size can be twice the size that counts toward the quota.
 #[test]
 fn writes_resume_within_seconds_after_keys_are_deleted() {
-    for full in [100, 190] {
+    for percent in [100, 190] {
         let (spec, mut observed) = healthy(3);
         observed.alarms = vec![ALARM];
-        report(&mut observed, 100, full);
-        assert_eq!(pass(&spec, &mut observed, 0), Action::CompactForSpace { revision: 100 });
+        set_usage(&mut observed, 100, percent);
+        assert_eq!(reconcile(&spec, &mut observed, 0), Action::CompactForSpace { revision: 100 });
         let stuck = decide(&spec, &observed, now() + Duration::from_secs(20));
         assert_eq!(stuck.action, Action::Wait(Duration::from_secs(3)));
         assert_eq!(stuck.status.phase, Phase::Degraded);
         assert!(stuck.why.contains("delete keys"), "{}", stuck.why);
-        report(&mut observed, 101, full);
-        assert_eq!(pass(&spec, &mut observed, 23), Action::CompactForSpace { revision: 101 });
-        report(&mut observed, 101, full * 7 / 10);
-        assert_eq!(pass(&spec, &mut observed, 24), Action::Disarm(ALARM));
+        set_usage(&mut observed, 101, percent);
+        assert_eq!(reconcile(&spec, &mut observed, 23), Action::CompactForSpace { revision: 101 });
+        set_usage(&mut observed, 101, percent * 7 / 10);
+        assert_eq!(reconcile(&spec, &mut observed, 24), Action::Disarm(ALARM));
     }
 }
 
@@ -55,7 +55,7 @@ fn writes_resume_within_seconds_after_keys_are_deleted() {
 fn larger_quota_disarms_the_alarm_once_members_apply_it() {
     let (mut spec, mut observed) = healthy(3);
     observed.alarms = vec![ALARM];
-    report(&mut observed, 100, 100);
+    set_usage(&mut observed, 100, 100);
     compacted(&mut observed);
     observed.quota_bytes = 90 << 30;
     for (quota, is_disarmed) in [(9 << 30, false), (90 << 30, true)] {
@@ -64,7 +64,7 @@ fn larger_quota_disarms_the_alarm_once_members_apply_it() {
                 response.db_quota_bytes = quota;
             }
         }
-        assert_eq!(pass(&spec, &mut observed, 0) == Action::Disarm(ALARM), is_disarmed);
+        assert_eq!(reconcile(&spec, &mut observed, 0) == Action::Disarm(ALARM), is_disarmed);
     }
     spec.recovery.alarms.nospace = NospacePolicy::Manual;
     assert!(is_wait(&decide(&spec, &observed, now())));
@@ -73,26 +73,26 @@ fn larger_quota_disarms_the_alarm_once_members_apply_it() {
 #[test]
 fn early_compaction_keeps_the_most_recent_revisions() {
     let (mut spec, mut observed) = healthy(3);
-    report(&mut observed, 100, 79);
-    assert!(matches!(pass(&spec, &mut observed, 0), Action::Wait(_)));
-    report(&mut observed, 200, 80);
-    pass(&spec, &mut observed, 0);
-    report(&mut observed, 300, 85);
-    assert!(matches!(pass(&spec, &mut observed, 29), Action::Wait(_)));
+    set_usage(&mut observed, 100, 79);
+    assert!(matches!(reconcile(&spec, &mut observed, 0), Action::Wait(_)));
+    set_usage(&mut observed, 200, 80);
+    reconcile(&spec, &mut observed, 0);
+    set_usage(&mut observed, 300, 85);
+    assert!(matches!(reconcile(&spec, &mut observed, 29), Action::Wait(_)));
     let mut disabled = observed.clone();
-    assert_eq!(pass(&spec, &mut observed, 30), Action::CompactForSpace { revision: 200 });
-    // The store is full of live keys, so the next compaction waits until half of the room is used.
-    report(&mut observed, 300, 82);
-    pass(&spec, &mut observed, 31);
-    report(&mut observed, 400, 90);
-    assert!(matches!(pass(&spec, &mut observed, 600), Action::Wait(_)));
-    report(&mut observed, 500, 91);
-    pass(&spec, &mut observed, 601);
-    assert_eq!(pass(&spec, &mut observed, 631), Action::CompactForSpace { revision: 500 });
+    assert_eq!(reconcile(&spec, &mut observed, 30), Action::CompactForSpace { revision: 200 });
+    // Most of the data is live, so the next compaction waits until half of the remaining quota is used.
+    set_usage(&mut observed, 300, 82);
+    reconcile(&spec, &mut observed, 31);
+    set_usage(&mut observed, 400, 90);
+    assert!(matches!(reconcile(&spec, &mut observed, 600), Action::Wait(_)));
+    set_usage(&mut observed, 500, 91);
+    reconcile(&spec, &mut observed, 601);
+    assert_eq!(reconcile(&spec, &mut observed, 631), Action::CompactForSpace { revision: 500 });
 
     spec.config.compaction.retention = "0".into();
-    pass(&spec, &mut disabled, 30);
-    assert!(matches!(pass(&spec, &mut disabled, 600), Action::Wait(_)));
+    reconcile(&spec, &mut disabled, 30);
+    assert!(matches!(reconcile(&spec, &mut disabled, 600), Action::Wait(_)));
 }
 
 #[test]
@@ -114,27 +114,27 @@ fn failed_compaction_backs_off_across_revisions_without_blocking_replacement() {
 }
 
 #[test]
-fn only_a_full_store_is_compacted_beyond_its_archive() {
+fn unarchived_revisions_are_compacted_only_under_a_nospace_alarm() {
     let (mut spec, mut observed) = healthy(3);
     spec.history = serde_json::from_value(serde_json::json!({"store": {}})).unwrap();
-    report(&mut observed, 200, 85);
-    assert!(matches!(pass(&spec, &mut observed, 0), Action::Wait(_)));
+    set_usage(&mut observed, 200, 85);
+    assert!(matches!(reconcile(&spec, &mut observed, 0), Action::Wait(_)));
     observed.history.reports = vec![HistoryReport { revision: 150, ..HistoryReport::default() }];
-    pass(&spec, &mut observed, 0);
-    assert_eq!(pass(&spec, &mut observed, 30), Action::CompactForSpace { revision: 150 });
+    reconcile(&spec, &mut observed, 0);
+    assert_eq!(reconcile(&spec, &mut observed, 30), Action::CompactForSpace { revision: 150 });
     observed.alarms = vec![ALARM];
-    assert_eq!(pass(&spec, &mut observed, 31), Action::CompactForSpace { revision: 200 });
+    assert_eq!(reconcile(&spec, &mut observed, 31), Action::CompactForSpace { revision: 200 });
 }
 
 #[test]
-fn slow_compaction_uses_the_quota_usage_from_before_it() {
+fn slow_compaction_is_measured_against_the_usage_at_its_start() {
     let (spec, mut observed) = healthy(3);
     observed.alarms = vec![ALARM];
-    report(&mut observed, 100, 190);
+    set_usage(&mut observed, 100, 190);
     let in_flight = IdentityChange::PlanCompaction(Some(100));
     observed.identity =
         Some(change_identity(observed.identity.clone().unwrap(), &in_flight, &observed, now()));
-    report(&mut observed, 100, 130);
-    assert_eq!(pass(&spec, &mut observed, 5), Action::CompactForSpace { revision: 100 });
-    assert_eq!(pass(&spec, &mut observed, 6), Action::Disarm(ALARM));
+    set_usage(&mut observed, 100, 130);
+    assert_eq!(reconcile(&spec, &mut observed, 5), Action::CompactForSpace { revision: 100 });
+    assert_eq!(reconcile(&spec, &mut observed, 6), Action::Disarm(ALARM));
 }

@@ -13,24 +13,22 @@ use crate::traced;
 
 /// Longer than the model's `unhealthyAfter`.
 const LONG_DOWN_STEPS: u32 = 12;
-/// A crash and restart.
+/// Downtime of a member that crashes and restarts.
 const SHORT_DOWN_STEPS: u32 = 2;
 
-/// A fault of one member or of the whole cluster.
 #[derive(Clone, Debug)]
 enum Fault {
     Down(String, u32),
     VolumeLost(String),
     VolumeWiped(String),
-    SetDeleted(String),
+    StatefulSetDeleted(String),
     NodeLost(String),
-    NodeBack(String),
+    NodeRecovered(String),
     NewTemplate,
     OperatorCrash(u32),
 }
 
 impl Fault {
-    /// Lists all candidate faults.
     fn all(world: &World) -> Vec<Self> {
         let member_faults = |name: &String| {
             [
@@ -38,9 +36,9 @@ impl Fault {
                 Self::Down(name.clone(), LONG_DOWN_STEPS),
                 Self::VolumeLost(name.clone()),
                 Self::VolumeWiped(name.clone()),
-                Self::SetDeleted(name.clone()),
+                Self::StatefulSetDeleted(name.clone()),
                 Self::NodeLost(name.clone()),
-                Self::NodeBack(name.clone()),
+                Self::NodeRecovered(name.clone()),
             ]
         };
         let members = world.sets.keys().flat_map(member_faults);
@@ -52,15 +50,15 @@ impl Fault {
     fn inject(&self, world: &mut World) -> bool {
         world.log(&format!("{self:?}"));
         match self {
-            Self::Down(name, steps) => world.sets.get_mut(name).unwrap().down = *steps,
+            Self::Down(name, steps) => world.sets.get_mut(name).unwrap().down_steps = *steps,
             Self::VolumeLost(name) => return world.lose_volume(name, false),
             Self::VolumeWiped(name) => return world.lose_volume(name, true),
-            Self::SetDeleted(name) => world.delete_set(name),
+            Self::StatefulSetDeleted(name) => world.delete_set(name),
             Self::NodeLost(name) => {
-                return world.sets[name].lost.is_none() && world.lose_node(name);
+                return world.sets[name].lost_at.is_none() && world.lose_node(name);
             }
-            Self::NodeBack(name) => {
-                let is_lost = world.sets[name].lost.is_some();
+            Self::NodeRecovered(name) => {
+                let is_lost = world.sets[name].lost_at.is_some();
                 world.bring_node_back(name);
                 return is_lost;
             }
@@ -86,9 +84,9 @@ fn explore(label: &str, start: &World, faults: u32, window: usize) -> u64 {
     let mut world = start.clone();
     for _ in 0..window {
         for fault in Fault::all(&world) {
-            let mut other = world.clone();
-            if fault.inject(&mut other) {
-                paths += explore(label, &other, faults - 1, second_window());
+            let mut branch = world.clone();
+            if fault.inject(&mut branch) {
+                paths += explore(label, &branch, faults - 1, second_fault_window());
             }
         }
         if world.step_is_idle() {
@@ -98,7 +96,7 @@ fn explore(label: &str, start: &World, faults: u32, window: usize) -> u64 {
     paths
 }
 
-fn second_window() -> usize {
+fn second_fault_window() -> usize {
     std::env::var("METASTORE_EXPLORATION_WINDOW")
         .map_or(0, |steps| steps.parse().expect("a number of steps"))
 }
@@ -149,7 +147,7 @@ fn restarts_and_replacements_survive_every_fault_at_every_step() {
     world.tls = TlsMode::Disabled;
     traced("bootstrap", &mut world, World::converge);
     world.tls = TlsMode::Required;
-    assert_survives_faults("TLS between members", &world);
+    assert_survives_faults("enabling peer TLS", &world);
 }
 
 /// Members and the operator may crash during quorum recovery, but no further data is lost.
@@ -164,9 +162,9 @@ fn quorum_recovery_survives_crashes_at_every_step() {
             if !matches!(fault, Fault::Down(..) | Fault::OperatorCrash(_) | Fault::NewTemplate) {
                 continue;
             }
-            let mut other = world.clone();
-            if fault.inject(&mut other) {
-                traced("recovery", &mut other, World::converge);
+            let mut branch = world.clone();
+            if fault.inject(&mut branch) {
+                traced("recovery", &mut branch, World::converge);
                 paths += 1;
             }
         }

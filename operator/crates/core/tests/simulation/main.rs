@@ -11,7 +11,7 @@ mod exploration;
 mod model;
 
 use metastore_operator_api::{RetainPolicy, TlsMode};
-use metastore_operator_core::{Action, Class, classify};
+use metastore_operator_core::{Action, ClusterHealth, classify};
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom;
 use rand::{Rng, SeedableRng};
@@ -20,12 +20,12 @@ use crate::model::{ENDLESS_REPAIR_STEPS, LONG_REPAIR_STEPS, World};
 
 /// The number of steps during which faults are injected.
 const FAULT_STEPS: usize = 150;
-/// The number of histories per test run, at an effort of 1.
-const HISTORIES: u64 = 300;
+/// The number of random runs per test, before scaling by `metastore_mutations::seeds`.
+const RUNS: u64 = 300;
 
-/// Runs `history` and prints the trace if it panics.
-fn traced(label: &str, world: &mut World, history: impl FnOnce(&mut World)) {
-    let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| history(world)));
+/// Runs `run` and prints the trace if it panics.
+fn traced(label: &str, world: &mut World, run: impl FnOnce(&mut World)) {
+    let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run(world)));
     if let Err(panic) = outcome {
         let from = world.trace.len().saturating_sub(60);
         eprintln!("{}\nlist: {:?}\n{label}", world.trace[from..].join("\n"), world.list);
@@ -58,7 +58,7 @@ fn inject_random_fault(world: &mut World, random: &mut StdRng) {
     match random.random_range(0..13) {
         0..=3 => {
             let steps = random.random_range(1..20);
-            world.sets.get_mut(name).unwrap().down = steps;
+            world.sets.get_mut(name).unwrap().down_steps = steps;
         }
         4 => {
             world.lose_volume(name, false);
@@ -88,7 +88,7 @@ fn inject_random_fault(world: &mut World, random: &mut StdRng) {
         10 => world.bring_node_back(name),
         11 => {
             world.tls = TlsMode::Required;
-            world.log("TLS between members");
+            world.log("enabling peer TLS");
         }
         _ => {
             world.spec.storage.retain.when_replaced =
@@ -97,13 +97,13 @@ fn inject_random_fault(world: &mut World, random: &mut StdRng) {
     }
 }
 
-fn for_each_seed(histories: u64, history: impl Fn(u64)) {
-    metastore_mutations::seeds(histories).with_regressions(&[57]).for_each(history);
+fn for_each_seed(runs: u64, run: impl Fn(u64)) {
+    metastore_mutations::seeds(runs).with_regressions(&[57]).for_each(run);
 }
 
 #[test]
 fn random_faults_preserve_the_quorum_and_converge() {
-    for_each_seed(HISTORIES, |seed| {
+    for_each_seed(RUNS, |seed| {
         let mut random = StdRng::seed_from_u64(seed);
         let mut world = World::new([1, 3, 5][(seed % 3) as usize]);
         if random.random_bool(0.5) {
@@ -119,8 +119,8 @@ fn random_faults_preserve_the_quorum_and_converge() {
 
 /// The model asserts that a repairing member is not restarted, and that no other member is removed meanwhile.
 #[test]
-fn repairs_are_left_alone_unless_they_never_finish() {
-    for_each_seed(HISTORIES / 2, |seed| {
+fn only_stalled_repairs_are_interrupted() {
+    for_each_seed(RUNS / 2, |seed| {
         let mut random = StdRng::seed_from_u64(seed);
         let mut world = World::new([3, 5][(seed % 2) as usize]);
         traced(&format!("SEED={seed}"), &mut world, |world| {
@@ -144,7 +144,7 @@ fn repairs_are_left_alone_unless_they_never_finish() {
 
 #[test]
 fn members_leave_cordoned_nodes_despite_faults() {
-    for_each_seed(HISTORIES / 4, |seed| {
+    for_each_seed(RUNS / 4, |seed| {
         let mut random = StdRng::seed_from_u64(seed);
         let mut world = World::new([1, 3, 5][(seed % 3) as usize]);
         traced(&format!("SEED={seed}"), &mut world, |world| {
@@ -161,7 +161,7 @@ fn members_leave_cordoned_nodes_despite_faults() {
 /// After random faults, a quorum of members lose their volumes, and the user picks a survivor.
 #[test]
 fn lost_quorum_is_recovered_from_the_survivor() {
-    for_each_seed(HISTORIES / 4, |seed| {
+    for_each_seed(RUNS / 4, |seed| {
         let mut random = StdRng::seed_from_u64(seed);
         let mut world = World::new([3, 5][(seed % 2) as usize]);
         traced(&format!("SEED={seed}"), &mut world, |world| {
@@ -174,7 +174,7 @@ fn lost_quorum_is_recovered_from_the_survivor() {
                 if random.random_bool(0.05)
                     && let Some(set) = world.sets.values_mut().next()
                 {
-                    set.down = 3;
+                    set.down_steps = 3;
                 }
                 maybe_crash(world, &mut random);
                 world.step();
@@ -188,7 +188,7 @@ fn lost_quorum_is_recovered_from_the_survivor() {
 /// After random faults, and possibly the loss of all volumes, the user restores a backup.
 #[test]
 fn in_place_restore_succeeds_from_any_state() {
-    for_each_seed(HISTORIES / 4, |seed| {
+    for_each_seed(RUNS / 4, |seed| {
         let mut random = StdRng::seed_from_u64(seed);
         let mut world = World::new([1, 3, 5][(seed % 3) as usize]);
         traced(&format!("SEED={seed}"), &mut world, |world| {
@@ -210,7 +210,7 @@ fn in_place_restore_succeeds_from_any_state() {
 /// Only the volumes and the spec are left. The spec may require peer TLS that the members did not have.
 #[test]
 fn cluster_recovers_from_volumes_alone() {
-    for_each_seed(HISTORIES / 4, |seed| {
+    for_each_seed(RUNS / 4, |seed| {
         let mut random = StdRng::seed_from_u64(seed);
         let mut world = World::new([1, 3, 5][(seed % 3) as usize]);
         if random.random_bool(0.5) {
@@ -247,7 +247,7 @@ fn step_until(world: &mut World, what: &str, steps: usize, condition: impl Fn(&W
 /// A new member loses its node before it starts or while it is catching up. Its replacement is added long before
 /// `learnerStuckAfter` (one hour, or 360 steps).
 #[test]
-fn lost_node_delays_scale_out_only_until_unhealthy_after() {
+fn learner_on_a_lost_node_is_replaced_after_the_unhealthy_timeout() {
     for has_started in [false, true] {
         let mut world = World::new(3);
         step_until(&mut world, "three voters", 60, |world| world.voters().len() == 3);
@@ -255,13 +255,13 @@ fn lost_node_delays_scale_out_only_until_unhealthy_after() {
         world.spec.replicas = 5;
         let lost = |world: &World| {
             let has_data =
-                |name: &str| world.volumes.get(name).is_some_and(|v| v.data_of.is_some());
+                |name: &str| world.volumes.get(name).is_some_and(|v| v.member_id.is_some());
             let mut names = world.sets.keys();
             names.find(|name| !before.contains(name) && has_data(name) == has_started).cloned()
         };
         step_until(&mut world, "a new member", 30, |world| lost(world).is_some());
         let lost = lost(&world).unwrap();
-        assert!(world.lose_node(&lost), "its node can be lost");
+        assert!(world.lose_node(&lost), "failed to inject the node loss");
         step_until(&mut world, "five voters", 60, |world| {
             world.voters().len() == 5 && world.sets.len() == 5
         });
@@ -278,13 +278,13 @@ fn cluster_bootstraps_and_scales_without_faults() {
             world.step();
         }
         assert_eq!(world.voters().len(), usize::try_from(replicas).unwrap());
-        assert_eq!(classify(&world.observe()), Class::Healthy);
+        assert_eq!(classify(&world.observe()), ClusterHealth::Healthy);
     }
     assert_eq!(world.bootstraps, 1);
 }
 
 /// The spec or an operator release has a typo in the image name, so the first member to restart does not come back.
-/// It is rolled back and keeps its volume. The next spec gets a fresh attempt.
+/// That member is rolled back and keeps its volume. The next spec change is rolled out normally.
 #[test]
 fn bad_template_is_rolled_back_without_losing_volumes() {
     for (replicas, is_operator_change) in [(1, false), (3, false), (5, false), (1, true), (3, true)]
@@ -304,7 +304,7 @@ fn bad_template_is_rolled_back_without_losing_volumes() {
                 restarts += u32::from(matches!(world.step(), Action::Roll { .. }));
             }
             assert_eq!(restarts, 2, "one member is updated and rolled back");
-            assert_eq!(classify(&world.observe()), Class::Healthy);
+            assert_eq!(classify(&world.observe()), ClusterHealth::Healthy);
             world.generation += 1;
             world.converge();
             assert!(world.volumes.keys().eq(&volumes), "a volume was lost");
@@ -312,7 +312,7 @@ fn bad_template_is_rolled_back_without_losing_volumes() {
     }
 }
 
-/// The user has changed nothing, and the next operator release may be a long way off.
+/// Without retries, a transient failure would block the update until the next spec change or operator release.
 #[test]
 fn bad_operator_template_is_retried_with_backoff() {
     let mut world = World::new(3);
@@ -348,7 +348,7 @@ fn rollout_restarts_the_leader_last_after_a_leadership_transfer() {
     let mut rolled = Vec::new();
     for _ in 0..60 {
         if let Action::Roll { name } = world.step() {
-            rolled.push((name.clone(), world.volumes[&name].data_of.unwrap(), world.leader));
+            rolled.push((name.clone(), world.volumes[&name].member_id.unwrap(), world.leader));
         }
     }
     assert_eq!(rolled.len(), 3, "each member restarts once");
@@ -362,13 +362,13 @@ fn peer_tls_is_enabled_without_an_outage() {
     for replicas in [1, 3, 5] {
         let mut world = World::new(replicas);
         world.tls = TlsMode::Disabled;
-        traced("TLS between members", &mut world, |world| {
+        traced("enabling peer TLS", &mut world, |world| {
             world.converge();
             world.tls = TlsMode::Required;
             let mut restarts = 0;
             for _ in 0..120 {
                 restarts += i32::from(matches!(world.step(), Action::Roll { .. }));
-                assert!(replicas == 1 || world.has_quorum(), "an outage");
+                assert!(replicas == 1 || world.has_quorum(), "the quorum was lost");
             }
             assert_eq!(restarts, 2 * replicas, "each member restarts twice");
             world.converge();

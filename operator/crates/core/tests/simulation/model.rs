@@ -10,10 +10,11 @@ use metastore_operator_api::{
     RestoreInPlaceTask, RestoreSource, TaskSpec, TaskStatus, TlsMode, names,
 };
 use metastore_operator_core::{
-    Action, ClaimObservation, Class, FORCED_TEMPLATE_HASH, Identity, IdentityChange, JobReport,
-    JobState, ListedMember, MemberObservation, MemberPhase, NodeObservation, Observation,
-    PodObservation, Probe, ProbeResponse, RestoreObservation, Start, StorageState, TaskObservation,
-    TaskStep, VerifyReport, change_identity, classify, decide, next_tls_mode, quorum,
+    Action, ClaimObservation, ClusterHealth, FORCED_TEMPLATE_HASH, Identity, IdentityChange,
+    JobReport, JobState, ListedMember, MemberObservation, MemberPhase, NodeObservation,
+    Observation, PodObservation, Probe, ProbeResponse, RestoreObservation, StartMode, StorageState,
+    TaskObservation, TaskStep, VerifyReport, change_identity, classify, decide, next_tls_mode,
+    quorum,
 };
 
 /// The number of steps within which the world must converge.
@@ -27,30 +28,28 @@ const IDLE_STEPS: usize = 4;
 
 /// A StatefulSet, its Pod and its ConfigMap.
 #[derive(Clone, Debug)]
-pub struct Set {
+pub struct StatefulSet {
     pub replicas: i32,
     pub hash: String,
     pod_hash: String,
     phase: MemberPhase,
     id: Option<u64>,
-    fenced: bool,
     join: Vec<(String, String)>,
-    start: Start,
+    start: StartMode,
     /// Whether the member is configured to force a new cluster on startup.
     forced: bool,
     /// Steps until the Pod runs again.
-    pub down: u32,
-    /// When the Pod was created.
+    pub down_steps: u32,
     pod_created_at: Timestamp,
     /// When the node was lost. The Pod is not running, and its status is stale.
-    pub lost: Option<Timestamp>,
+    pub lost_at: Option<Timestamp>,
 }
 
 /// A volume claim.
 #[derive(Clone, Debug, Default)]
 pub struct Volume {
     /// The ID of the member whose data it holds, or `None` if it is empty.
-    pub data_of: Option<u64>,
+    pub member_id: Option<u64>,
     retired: bool,
     /// Steps left in the repair. Until then, the member neither serves clients nor counts toward the quorum.
     repair: u32,
@@ -71,7 +70,7 @@ pub struct World {
     pub bad_generation: Option<u64>,
     status: ClusterStatus,
     pub identity: Option<Identity>,
-    pub sets: BTreeMap<String, Set>,
+    pub sets: BTreeMap<String, StatefulSet>,
     pub volumes: BTreeMap<String, Volume>,
     pub list: Vec<ListedMember>,
     pub leader: Option<u64>,
@@ -83,9 +82,9 @@ pub struct World {
     restores: u32,
     test_restore: JobState,
     safety_backup: Option<JobPhase>,
-    /// Crashes the operator after this many calls plus one, if its next action has further calls to make.
+    /// The zero-based index of the API call after which the operator crashes, unless that call completes the action.
     pub crash_after: Option<u32>,
-    /// The number of such crashes so far.
+    /// The number of operator crashes so far.
     crashes: u32,
     /// Members whose local volumes are on cordoned nodes.
     pub stranded: Vec<String>,
@@ -130,11 +129,11 @@ impl World {
 
     /// Returns the generation and TLS mode of the effective spec, which after a rollback is the last known good one.
     pub fn effective(&self) -> (u64, TlsMode) {
-        let good = self.good().filter(|_| self.is_rolled_back());
+        let good = self.last_good().filter(|_| self.is_rolled_back());
         good.unwrap_or_else(|| self.desired())
     }
 
-    fn good(&self) -> Option<(u64, TlsMode)> {
+    fn last_good(&self) -> Option<(u64, TlsMode)> {
         let text = self.identity.as_ref()?.good_spec.as_ref()?;
         Some(serde_json::from_str(text).unwrap())
     }
@@ -145,7 +144,7 @@ impl World {
             Some(identity) => identity.cluster_id.is_some(),
             None => !self.volumes.is_empty(),
         };
-        let good = self.good().map(|(_, tls)| tls);
+        let good = self.last_good().map(|(_, tls)| tls);
         let tls = next_tls_mode(good, has_members, self.tls);
         (self.spec_generation(), tls)
     }
@@ -177,7 +176,7 @@ impl World {
         let identity = self.identity.as_ref();
         let bad = identity.and_then(|identity| identity.bad_template.as_ref());
         let is_operator_change =
-            self.good().map(|(generation, _)| generation) == Some(self.spec_generation());
+            self.last_good().map(|(generation, _)| generation) == Some(self.spec_generation());
         bad.is_some_and(|bad| {
             bad.generation == generation
                 && bad.template_hash == self.desired_hash()
@@ -189,57 +188,61 @@ impl World {
     pub fn upgrade_operator(&mut self) {
         self.generation += 1;
         self.operator_upgrades += 1;
-        self.log("a newer operator");
+        self.log("operator upgraded");
     }
 
     /// Returns the member's ID if it is running with intact data.
-    fn serves(&self, name: &str) -> Option<u64> {
-        self.runs(name).filter(|_| self.volumes[name].repair == 0)
+    fn serving_id(&self, name: &str) -> Option<u64> {
+        self.running_id(name).filter(|_| self.volumes[name].repair == 0)
     }
 
     /// Whether the member is a running voter in a repair that will finish.
     fn is_repairing(&self, name: &str) -> bool {
-        let is_listed = self.runs(name).is_some_and(|id| self.voters().contains(&id));
+        let is_listed = self.running_id(name).is_some_and(|id| self.voters().contains(&id));
         is_listed && (1..=LONG_REPAIR_STEPS).contains(&self.volumes[name].repair)
     }
 
     /// Corrupts a voter's storage, unless that could lose the quorum permanently.
     pub fn corrupt(&mut self, name: &str, steps: u32) -> bool {
-        let is_voter = self.serves(name).is_some_and(|id| self.voters().contains(&id));
-        let is_damaged = is_voter && self.may_lose(name);
-        if is_damaged {
+        let is_voter = self.serving_id(name).is_some_and(|id| self.voters().contains(&id));
+        let is_injected = is_voter && self.may_lose(name);
+        if is_injected {
             self.volumes.get_mut(name).unwrap().repair = steps;
             self.log(&format!("{name} needs {steps} steps for a repair"));
         }
-        is_damaged
+        is_injected
     }
 
-    /// Like `serves`, but includes a member that is repairing its storage.
-    fn runs(&self, name: &str) -> Option<u64> {
+    /// Like `serving_id`, but includes a member that is repairing its storage.
+    fn running_id(&self, name: &str) -> Option<u64> {
         let set = self.sets.get(name)?;
         let volume = self.volumes.get(name)?;
-        let runs = set.replicas == 1 && set.down == 0 && set.lost.is_none() && !self.is_bad(set);
-        volume.data_of.filter(|_| runs)
+        let is_running = set.replicas == 1
+            && set.down_steps == 0
+            && set.lost_at.is_none()
+            && !self.has_bad_image(set);
+        volume.member_id.filter(|_| is_running)
     }
 
-    fn is_bad(&self, set: &Set) -> bool {
+    fn has_bad_image(&self, set: &StatefulSet) -> bool {
         self.bad_generation.is_some_and(|bad| set.pod_hash.contains(&hash_of(bad)))
     }
 
     fn is_up(&self, id: u64) -> bool {
         let mut sets = self.sets.iter();
-        sets.any(|(name, set)| self.serves(name) == Some(id) && self.can_reach_peers(id, set))
+        sets.any(|(name, set)| self.serving_id(name) == Some(id) && self.can_reach_peers(id, set))
     }
 
     /// Whether the member and its peers accept each other's URL schemes. A member with certificates can dial both.
-    fn can_reach_peers(&self, id: u64, set: &Set) -> bool {
+    fn can_reach_peers(&self, id: u64, set: &StatefulSet) -> bool {
         let is_tls = |listed: &ListedMember| listed.peer_urls[0].starts_with("https");
         let schemes = set.pod_hash.rsplit('-').next().unwrap();
         let accepts = |scheme| schemes.split('+').any(|accepted| accepted == scheme);
-        let is_alone = self.list.len() == 1 || set.pod_hash == FORCED_TEMPLATE_HASH;
+        let is_single_member = self.list.len() == 1 || set.pod_hash == FORCED_TEMPLATE_HASH;
         let mut entries = self.list.iter().filter(|listed| listed.id == id);
-        let is_reached = entries.all(|entry| accepts(if is_tls(entry) { "https" } else { "http" }));
-        is_alone || (is_reached && (accepts("https") || !self.list.iter().any(is_tls)))
+        let is_reachable =
+            entries.all(|entry| accepts(if is_tls(entry) { "https" } else { "http" }));
+        is_single_member || (is_reachable && (accepts("https") || !self.list.iter().any(is_tls)))
     }
 
     pub fn voters(&self) -> Vec<u64> {
@@ -256,7 +259,7 @@ impl World {
     fn tick(&mut self) {
         self.now = self.now.checked_add(Duration::from_secs(10)).unwrap();
         let running = self.sets.keys().filter(|name| {
-            self.volumes.get(*name).is_some_and(|v| v.repair > 0) && self.runs(name).is_some()
+            self.volumes.get(*name).is_some_and(|v| v.repair > 0) && self.running_id(name).is_some()
         });
         for name in running.filter(|_| self.has_quorum()).cloned().collect::<Vec<_>>() {
             let volume = self.volumes.get_mut(&name).unwrap();
@@ -264,9 +267,9 @@ impl World {
         }
         let mut forced = Vec::new();
         for (name, set) in &mut self.sets {
-            if set.down > 0 && set.lost.is_none() {
-                set.down -= 1;
-                if set.down == 0 {
+            if set.down_steps > 0 && set.lost_at.is_none() {
+                set.down_steps -= 1;
+                if set.down_steps == 0 {
                     set.pod_hash = set.hash.clone();
                     if set.forced && set.replicas == 1 {
                         forced.push(name.clone());
@@ -277,18 +280,18 @@ impl World {
         let starts: Vec<_> = self
             .sets
             .iter()
-            .filter(|(_, set)| set.replicas == 1 && set.down == 0 && set.lost.is_none())
-            .filter(|(_, set)| !self.is_bad(set))
+            .filter(|(_, set)| set.replicas == 1 && set.down_steps == 0 && set.lost_at.is_none())
+            .filter(|(_, set)| !self.has_bad_image(set))
             .map(|(name, set)| (name.clone(), set.start.clone()))
             .collect();
         for (name, start) in starts {
-            let is_empty = self.volumes.get(&name).is_some_and(|v| v.data_of.is_none());
+            let is_empty = self.volumes.get(&name).is_some_and(|v| v.member_id.is_none());
             if is_empty {
                 self.start_empty(&name, &start);
             }
         }
         for name in &forced {
-            let Some(id) = self.serves(name) else {
+            let Some(id) = self.serving_id(name) else {
                 continue;
             };
             let survivor = self.identity.as_ref().and_then(|i| i.recovering.as_ref());
@@ -305,9 +308,9 @@ impl World {
     }
 
     /// Starts a server with an empty volume.
-    fn start_empty(&mut self, name: &str, start: &Start) {
+    fn start_empty(&mut self, name: &str, start: &StartMode) {
         let id = match start {
-            Start::Bootstrap => {
+            StartMode::Bootstrap => {
                 self.bootstraps += 1;
                 let id = self.next_id;
                 self.next_id += 1;
@@ -323,7 +326,7 @@ impl World {
                 }];
                 id
             }
-            Start::Join(initial_cluster) => {
+            StartMode::Join(initial_cluster) => {
                 let mut known: Vec<_> = self.list.iter().map(|m| m.peer_urls[0].clone()).collect();
                 let mut initial_cluster: Vec<_> =
                     initial_cluster.iter().map(|(_, url)| url.clone()).collect();
@@ -341,9 +344,9 @@ impl World {
                 entry.id
             }
             // The server exits, because it is configured to start only with existing data.
-            Start::Run => return,
+            StartMode::Run => return,
         };
-        self.volumes.get_mut(name).unwrap().data_of = Some(id);
+        self.volumes.get_mut(name).unwrap().member_id = Some(id);
     }
 
     pub fn observe(&mut self) -> Observation {
@@ -353,7 +356,7 @@ impl World {
             .sets
             .iter()
             .map(|(name, set)| {
-                let id = self.serves(name);
+                let id = self.serving_id(name);
                 let is_listed = id.is_some_and(|id| self.list.iter().any(|m| m.id == id));
                 let is_up = id.is_some_and(|id| self.is_up(id));
                 let probe = match id {
@@ -367,7 +370,7 @@ impl World {
                     }),
                     _ => Probe::Failed("no response".into()),
                 };
-                let storage = match self.runs(name) {
+                let storage = match self.running_id(name) {
                     Some(_) if id.is_none() => {
                         StorageState::Repairing("it is being repaired".into())
                     }
@@ -381,13 +384,12 @@ impl World {
                     template_hash: set.hash.clone(),
                     phase: set.phase,
                     recorded_id: set.id,
-                    is_fenced: set.fenced,
                     join_list: set.join.clone(),
-                    pod: (set.replicas == 1 || set.lost.is_some()).then(|| PodObservation {
+                    pod: (set.replicas == 1 || set.lost_at.is_some()).then(|| PodObservation {
                         is_ready: is_listed && is_up && has_quorum,
-                        is_terminating: set.lost.is_some(),
+                        is_terminating: set.lost_at.is_some(),
                         template_hash: set.pod_hash.clone(),
-                        node_unresponsive_since: set.lost,
+                        node_unresponsive_since: set.lost_at,
                         started_at: Some(set.pod_created_at),
                         node: Some(format!("node-of-{name}")),
                         ..PodObservation::default()
@@ -424,13 +426,13 @@ impl World {
             rollback: self.is_rolled_back().then(|| ("RolledBack".to_owned(), String::new())),
             desired_storage_bytes: 10 << 30,
             quota_bytes: 9 << 30,
-            fresh_name: format!("c-{:05}", self.next_name),
+            next_member_name: format!("c-{:05}", self.next_name),
             previous: self.status.clone(),
             restore: self.task.as_ref().and_then(|task| {
                 let desired = task.spec.restore_in_place.as_ref()?;
                 let record = self.identity.as_ref().and_then(|i| i.restore.as_ref());
-                let has_begun = record.is_some_and(|record| record.task == task.name);
-                (!has_begun).then(|| RestoreObservation {
+                let has_started = record.is_some_and(|record| record.task == task.name);
+                (!has_started).then(|| RestoreObservation {
                     task: task.name.clone(),
                     source: Ok(desired.source.clone().unwrap()),
                     test_restore: self.test_restore.clone(),
@@ -446,7 +448,7 @@ impl World {
     /// Applies an action as the members and Kubernetes would, and asserts the safety invariants.
     fn act(&mut self, observed: &Observation, action: &Action) {
         match action {
-            Action::Wait(_) | Action::ApplyStaticObjects | Action::SetFinalizer { .. } => {}
+            Action::Wait(_) | Action::ApplySharedObjects | Action::SetFinalizer { .. } => {}
             Action::CreateIdentity { seed } => {
                 assert!(self.identity.is_none() && self.bootstraps == 0);
                 self.identity = Some(Identity { seed: seed.clone(), ..Identity::default() });
@@ -457,7 +459,7 @@ impl World {
             }
             Action::UpdateIdentity(change) => self.change_identity(observed, change),
             Action::CreateMember { name, start } => self.create(observed, name, start),
-            Action::SetStart { name, start, member_id } => {
+            Action::SetStartMode { name, start, member_id } => {
                 let set = self.sets.get_mut(name).unwrap();
                 // The ConfigMap is written first.
                 set.start = start.clone();
@@ -466,7 +468,7 @@ impl World {
                     return;
                 }
                 let set = self.sets.get_mut(name).unwrap();
-                if let Start::Join(initial_cluster) = start {
+                if let StartMode::Join(initial_cluster) = start {
                     set.join = initial_cluster.clone();
                 } else {
                     set.phase = MemberPhase::Running;
@@ -477,7 +479,7 @@ impl World {
             Action::Scale { name, replicas } => {
                 let set = self.sets.get_mut(name).unwrap();
                 set.replicas = *replicas;
-                set.down = 1;
+                set.down_steps = 1;
             }
             Action::DeleteMember { name, deletes_claim } => {
                 self.assert_not_a_member(name, *deletes_claim);
@@ -541,7 +543,7 @@ impl World {
                 let set = self.sets.get_mut(name).unwrap();
                 set.hash = FORCED_TEMPLATE_HASH.into();
                 set.replicas = 1;
-                set.down = 2;
+                set.down_steps = 2;
             }
             Action::Task { step, .. } => {
                 let status = &mut self.task.as_mut().unwrap().status;
@@ -557,10 +559,10 @@ impl World {
                     }
                     TaskStep::Begin => JobPhase::Running,
                     TaskStep::Finish { phase, .. } => *phase,
-                    other => panic!("the model does not know {other:?}"),
+                    other => panic!("not modeled: {other:?}"),
                 };
             }
-            other => panic!("the model does not know {other:?}"),
+            other => panic!("not modeled: {other:?}"),
         }
     }
 
@@ -575,8 +577,8 @@ impl World {
         self.identity = Some(change_identity(identity, change, observed, self.now));
     }
 
-    fn create(&mut self, observed: &Observation, name: &str, start: &Start) {
-        if *start == Start::Bootstrap {
+    fn create(&mut self, observed: &Observation, name: &str, start: &StartMode) {
+        if *start == StartMode::Bootstrap {
             let is_bootstrapped = self.identity.as_ref().is_some_and(|i| i.cluster_id.is_some());
             assert!(!is_bootstrapped, "bootstrapped twice");
         }
@@ -584,41 +586,40 @@ impl World {
         if self.crashes_here() {
             return;
         }
-        if *start != Start::Run {
+        if *start != StartMode::Run {
             self.volumes.entry(name.to_owned()).or_default();
             if self.crashes_here() {
                 return;
             }
         }
         let phase = match start {
-            Start::Bootstrap => MemberPhase::Forming,
-            Start::Join(_) => MemberPhase::Joining,
-            Start::Run => MemberPhase::Running,
+            StartMode::Bootstrap => MemberPhase::Forming,
+            StartMode::Join(_) => MemberPhase::Joining,
+            StartMode::Run => MemberPhase::Running,
         };
         let identity = self.identity.as_ref();
-        let is_restored = identity.is_some_and(|identity| identity.restore.is_some());
-        let mark = if is_restored && *start == Start::Bootstrap {
+        let is_restoring = identity.is_some_and(|identity| identity.restore.is_some());
+        let prefix = if is_restoring && *start == StartMode::Bootstrap {
             names::RESTORING_HASH_PREFIX
         } else {
             ""
         };
         self.sets.insert(
             name.to_owned(),
-            Set {
+            StatefulSet {
                 replicas: 1,
-                hash: format!("{mark}{}", observed.desired_template_hash),
+                hash: format!("{prefix}{}", observed.desired_template_hash),
                 pod_hash: String::new(),
                 phase,
                 id: None,
-                fenced: false,
                 join: match start {
-                    Start::Join(initial_cluster) => initial_cluster.clone(),
+                    StartMode::Join(initial_cluster) => initial_cluster.clone(),
                     _ => Vec::new(),
                 },
                 start: start.clone(),
                 forced: false,
-                down: 2,
-                lost: None,
+                down_steps: 2,
+                lost_at: None,
                 pod_created_at: self.now,
             },
         );
@@ -627,16 +628,14 @@ impl World {
     fn roll(&mut self, observed: &Observation, name: &str) {
         assert!(
             !self.is_repairing(name) || !self.has_quorum(),
-            "{name} was restarted in its repair"
+            "{name} was restarted during its repair"
         );
-        let id = self.serves(name).filter(|_| self.has_quorum());
+        let id = self.serving_id(name).filter(|_| self.has_quorum());
         if let Some(id) = id.filter(|id| self.voters().contains(id)) {
             let voters = self.voters();
             let others = voters.iter().filter(|v| **v != id && self.is_up(**v)).count();
-            let settled = self
-                .sets
-                .iter()
-                .all(|(other, set)| other == name || set.hash == set.pod_hash || set.fenced);
+            let settled =
+                self.sets.iter().all(|(other, set)| other == name || set.hash == set.pod_hash);
             assert!(
                 voters.len() == 1 || others >= quorum(voters.len()),
                 "a restart broke the quorum"
@@ -645,7 +644,7 @@ impl World {
         }
         let set = self.sets.get_mut(name).unwrap();
         set.hash = observed.desired_template_hash.clone();
-        set.down = 3;
+        set.down_steps = 3;
         set.pod_created_at = self.now;
     }
 
@@ -659,14 +658,14 @@ impl World {
             let is_surplus = self.voters().len() > usize::try_from(self.spec.replicas).unwrap();
             for name in self.sets.keys().filter(|name| self.is_repairing(name)) {
                 assert!(
-                    is_surplus && self.runs(name) == Some(id),
-                    "a removal during the repair of {name}"
+                    is_surplus && self.running_id(name) == Some(id),
+                    "a voter was removed during the repair of {name}"
                 );
             }
-            let others = self.voters();
-            let up = others.iter().filter(|v| **v != id && self.is_up(**v)).count();
+            let voters = self.voters();
+            let up = voters.iter().filter(|v| **v != id && self.is_up(**v)).count();
             assert!(
-                others.len() > 1 && up >= quorum(others.len() - 1),
+                voters.len() > 1 && up >= quorum(voters.len() - 1),
                 "a removal broke the quorum"
             );
         }
@@ -678,11 +677,11 @@ impl World {
     fn assert_not_a_member(&self, name: &str, deletes: bool) {
         let identity = self.identity.as_ref().unwrap();
         let survivor = identity.recovering.clone();
-        let is_restored = identity.restore.as_ref().is_some_and(|r| r.is_clearing);
-        if (is_restored || survivor.is_some_and(|survivor| survivor != name)) && !deletes {
+        let is_restoring = identity.restore.as_ref().is_some_and(|r| r.is_clearing);
+        if (is_restoring || survivor.is_some_and(|survivor| survivor != name)) && !deletes {
             return;
         }
-        let Some(id) = self.volumes.get(name).and_then(|volume| volume.data_of) else {
+        let Some(id) = self.volumes.get(name).and_then(|volume| volume.member_id) else {
             return;
         };
         assert!(
@@ -700,12 +699,12 @@ impl World {
     }
 
     /// Deletes or wipes a member's volume, unless that could lose the quorum permanently.
-    pub fn lose_volume(&mut self, name: &str, only_data: bool) -> bool {
+    pub fn lose_volume(&mut self, name: &str, wipe_only: bool) -> bool {
         if !self.may_lose(name) {
             return false;
         }
-        if only_data {
-            self.volumes.get_mut(name).unwrap().data_of = None;
+        if wipe_only {
+            self.volumes.get_mut(name).unwrap().member_id = None;
             self.log(&format!("volume of {name} wiped"));
         } else {
             self.volumes.remove(name);
@@ -714,7 +713,7 @@ impl World {
         true
     }
 
-    /// The user notices that members are not starting and fixes the spec.
+    /// Simulates the user correcting a bad image in the spec.
     pub fn fix_template(&mut self) {
         if self.bad_generation.take().is_some() {
             self.generation += 1;
@@ -739,10 +738,10 @@ impl World {
     /// bootstrapped, because it cannot be replaced before then.
     pub fn lose_node(&mut self, name: &str) -> bool {
         let is_bootstrapped = self.identity.as_ref().is_some_and(|i| i.cluster_id.is_some());
-        let has_data = self.volumes.get(name).is_some_and(|v| v.data_of.is_some());
+        let has_data = self.volumes.get(name).is_some_and(|v| v.member_id.is_some());
         let is_lost = is_bootstrapped && (!has_data || self.may_lose(name));
         if is_lost {
-            self.sets.get_mut(name).unwrap().lost = Some(self.now);
+            self.sets.get_mut(name).unwrap().lost_at = Some(self.now);
             self.log(&format!("node of {name} lost"));
         }
         is_lost
@@ -750,30 +749,30 @@ impl World {
 
     pub fn bring_node_back(&mut self, name: &str) {
         let set = self.sets.get_mut(name).unwrap();
-        if set.lost.take().is_some() {
-            set.down = 2;
+        if set.lost_at.take().is_some() {
+            set.down_steps = 2;
             self.log(&format!("node of {name} is back"));
         }
     }
 
     /// Whether the other voters with intact data still form a quorum.
     pub fn may_lose(&self, name: &str) -> bool {
-        let Some(id) = self.volumes.get(name).and_then(|volume| volume.data_of) else {
+        let Some(id) = self.volumes.get(name).and_then(|volume| volume.member_id) else {
             return false;
         };
         let is_bootstrapped = self.identity.as_ref().is_some_and(|i| i.cluster_id.is_some());
         let voters = self.voters();
-        let safe = voters
+        let intact_voters = voters
             .iter()
             .filter(|v| **v != id)
             .filter(|v| {
                 self.volumes.iter().any(|(name, volume)| {
-                    let is_lost = self.sets.get(name).is_some_and(|set| set.lost.is_some());
-                    volume.data_of == Some(**v) && !is_lost && volume.repair == 0
+                    let is_lost = self.sets.get(name).is_some_and(|set| set.lost_at.is_some());
+                    volume.member_id == Some(**v) && !is_lost && volume.repair == 0
                 })
             })
             .count();
-        is_bootstrapped && safe >= quorum(voters.len())
+        is_bootstrapped && intact_voters >= quorum(voters.len())
     }
 
     pub fn step(&mut self) -> Action {
@@ -785,7 +784,7 @@ impl World {
         self.status = decision.status.clone();
         self.act(&observed, &decision.action);
         assert!(self.bootstraps <= 1 + self.restores, "bootstrapped too many times");
-        // A crash in a later action is a separate case.
+        // An injected crash applies to this step only.
         self.crash_after = None;
         decision.action
     }
@@ -819,7 +818,7 @@ impl World {
             }
         }
         let observed = self.observe();
-        assert_eq!(classify(&observed), Class::Healthy, "the cluster did not converge");
+        assert_eq!(classify(&observed), ClusterHealth::Healthy, "the cluster did not converge");
         let desired = usize::try_from(self.spec.replicas).unwrap();
         assert_eq!(self.voters().len(), desired, "wrong number of voters");
         assert_eq!(self.list.len(), desired);
@@ -835,7 +834,7 @@ impl World {
         let action = self.step();
         let is_idle =
             matches!(action, Action::Wait(interval) if interval >= Duration::from_secs(30));
-        is_idle && classify(&self.observe()) == Class::Healthy
+        is_idle && classify(&self.observe()) == ClusterHealth::Healthy
     }
 
     /// Deletes the volumes of all voters but one, and creates a `recoverQuorum` task for that survivor.
@@ -846,7 +845,7 @@ impl World {
             .sets
             .keys()
             .filter(|name| {
-                let volume = self.volumes.get(*name).and_then(|volume| volume.data_of);
+                let volume = self.volumes.get(*name).and_then(|volume| volume.member_id);
                 volume.is_some_and(|id| voters.contains(&id))
             })
             .cloned()
@@ -857,7 +856,7 @@ impl World {
         };
         // Before recovering the quorum, the user deletes the lost nodes and thus their Pods.
         for set in self.sets.values_mut() {
-            set.lost = None;
+            set.lost_at = None;
         }
         for other in names {
             self.volumes.remove(&other);
@@ -880,9 +879,7 @@ impl World {
         self.log(&format!("quorum recovery from {survivor} requested"));
         true
     }
-}
 
-impl World {
     /// Requests an in-place restore, optionally after losing all volumes. Returns false if there is no cluster yet.
     pub fn restore_in_place(&mut self, is_all_lost: bool) -> bool {
         let identity = self.identity.as_ref();
@@ -891,7 +888,7 @@ impl World {
         }
         // The user has deleted the lost nodes and thus their Pods.
         for set in self.sets.values_mut() {
-            set.lost = None;
+            set.lost_at = None;
         }
         if is_all_lost {
             self.volumes.clear();
@@ -906,7 +903,7 @@ impl World {
             spec: TaskSpec {
                 restore_in_place: Some(RestoreInPlaceTask {
                     accept_data_loss: "7".into(),
-                    source: Some(RestoreSource::of_artifact(store, "a")),
+                    source: Some(RestoreSource::from_artifact(store, "a")),
                     safety_backup: true,
                     ..RestoreInPlaceTask::default()
                 }),

@@ -4,6 +4,7 @@ use http::{Method, Request, StatusCode};
 use metastore_grpc::http_response::{HttpResponse, method_not_allowed, not_found, text};
 use metastore_grpc::profiles;
 use metastore_member::Member;
+use metastore_proto::MemberId;
 use metastore_telemetry::metrics::process;
 use serde_json::json;
 
@@ -35,23 +36,23 @@ pub(super) async fn handle<B>(
 /// etcd's expvar variables, where MetaStore has an equivalent.
 fn variables(member: &Member) -> HttpResponse {
     let status = member.replication.status();
-    let entries = |last: u64| last + 1;
+    let to_etcd_index = |index: u64| index + 1;
     let applied = member.applied_index();
-    let committed = status.committed.map_or(0, |last| entries(last.index));
+    let committed = status.committed.map_or(0, |last| to_etcd_index(last.index));
     let state = match (member.replication.is_leader(), status.is_learner, status.leader) {
         (true, _, _) => "StateLeader",
         (_, true, _) => "StateLearner",
         (_, _, None) => "StateCandidate",
         _ => "StateFollower",
     };
-    let hex = |id: u64| format!("{id:x}");
+    let hex = |id: MemberId| format!("{id:x}");
     let progress: serde_json::Map<_, _> = member
         .replication
         .consensus
         .progress()
         .into_iter()
         .map(|peer| {
-            let matched = peer.matched.map_or(0, |last| entries(last.index));
+            let matched = peer.matched.map_or(0, |last| to_etcd_index(last.index));
             (hex(peer.id), json!({ "match": matched }))
         })
         .collect();
@@ -63,7 +64,7 @@ fn variables(member: &Member) -> HttpResponse {
             "id": hex(member.replication.member_id),
             "term": status.term.0,
             "commit": committed.max(applied),
-            "lead": hex(status.leader.unwrap_or(0)),
+            "lead": hex(status.leader.unwrap_or_default()),
             "raftState": state,
             "applied": applied,
             "progress": progress,

@@ -20,9 +20,9 @@ enum Check {
 }
 
 /// Liveness checks: a failure means that the process should be restarted.
-const LIVE: &[Check] = &[Check::SerializableRead];
-/// Readiness checks: a failure means that clients should go elsewhere.
-const READY: &[Check] =
+const LIVENESS_CHECKS: &[Check] = &[Check::SerializableRead];
+/// Readiness checks: a failure means that clients should use another member.
+const READINESS_CHECKS: &[Check] =
     &[Check::DataCorruption, Check::SerializableRead, Check::LinearizableRead, Check::NonLearner];
 
 impl Check {
@@ -57,7 +57,6 @@ fn alarms(member: &Member) -> Vec<AlarmType> {
     raised.into_iter().map(|alarm| alarm.alarm()).collect()
 }
 
-/// Performs a serializable or linearizable read.
 async fn read(member: &Member, serializable: bool) -> Result<(), RequestError> {
     if !serializable {
         if let Some(stall) = member.keyspace.mirror().stall() {
@@ -85,9 +84,9 @@ pub async fn handle<B>(member: &Member, request: &Request<B>) -> Option<HttpResp
     let path = request.uri().path();
     let checks = match path {
         "/health" => &[][..],
-        "/livez" => LIVE,
-        "/readyz" => READY,
-        _ => one_check(path)?,
+        "/livez" => LIVENESS_CHECKS,
+        "/readyz" => READINESS_CHECKS,
+        _ => check_for_path(path)?,
     };
     if request.method() != Method::GET {
         let code = StatusCode::METHOD_NOT_ALLOWED.as_u16();
@@ -108,7 +107,6 @@ pub async fn handle<B>(member: &Member, request: &Request<B>) -> Option<HttpResp
     Some(run_checks(member, request, checks, &excluded).await)
 }
 
-/// Warns about excluded checks that do not exist.
 fn warn_about_unknown_checks(checks: &[Check], excluded: &BTreeSet<String>) {
     let unknown: Vec<_> = excluded
         .iter()
@@ -121,11 +119,11 @@ fn warn_about_unknown_checks(checks: &[Check], excluded: &BTreeSet<String>) {
     }
 }
 
-/// `/livez/NAME` or `/readyz/NAME`.
-fn one_check(path: &str) -> Option<&'static [Check]> {
+/// The single check selected by `/livez/NAME` or `/readyz/NAME`.
+fn check_for_path(path: &str) -> Option<&'static [Check]> {
     let (all, name) = match path.strip_prefix("/livez/") {
-        Some(name) => (LIVE, name),
-        None => (READY, path.strip_prefix("/readyz/")?),
+        Some(name) => (LIVENESS_CHECKS, name),
+        None => (READINESS_CHECKS, path.strip_prefix("/readyz/")?),
     };
     let position = all.iter().position(|check| check.name() == name)?;
     Some(&all[position..=position])
@@ -182,7 +180,7 @@ async fn run_checks<B>(
 
 async fn health<B>(member: &Member, request: &Request<B>) -> HttpResponse {
     let excluded = parameters(request, "exclude");
-    // The first value wins.
+    // If `serializable` is repeated, the first value wins.
     let query = request.uri().query().unwrap_or_default();
     let serializable = form_urlencoded::parse(query.as_bytes())
         .find(|(key, _)| key == "serializable")
@@ -193,7 +191,7 @@ async fn health<B>(member: &Member, request: &Request<B>) -> HttpResponse {
         tracing::warn!(alarm, "serving /health false due to an alarm");
         Some(format!("ALARM {alarm}"))
     } else if let Some(problem) = member.health.problem().filter(|_| !serializable) {
-        // The serializable form is a liveness probe, and a restart does not help.
+        // `?serializable=true` is a liveness probe, so it ignores storage problems: a restart would not fix them.
         tracing::warn!(problem, "serving /health false due to the storage");
         Some(problem)
     } else if !serializable && member.replication.leader().is_none() {

@@ -18,7 +18,7 @@ pub(super) async fn handle(member: Arc<Member>) -> HttpResponse {
     response
 }
 
-/// Counts a scrape as in flight until dropped, so that cancelled ones are handled too.
+/// Counts a scrape as in flight until dropped, so that a cancelled scrape also decrements the gauge.
 struct InFlight;
 
 impl InFlight {

@@ -1,8 +1,4 @@
-//! A member's plain HTTP endpoints.
-//!
-//! `health` handles `/health`, `/livez` and `/readyz`, `metrics` `/metrics`, and `debug` `/debug/vars` and
-//! `/debug/pprof/`. `recent` serves the web UI's data. This module handles `/version` and the peer endpoints
-//! `/members`, `/raft/probing` and `/downgrade/enabled`.
+//! A member's plain HTTP endpoints: health, metrics, debugging, version, web UI data and etcd's peer endpoints.
 
 mod debug;
 mod health;
@@ -27,11 +23,10 @@ pub const VERSION_PATH: &str = "/version";
 pub const DOWNGRADE_ENABLED_PATH: &str = "/downgrade/enabled";
 /// The member list endpoint on peer ports.
 pub const MEMBERS_PATH: &str = "/members";
-/// Header that names the cluster on peer responses.
+/// Peer response header that carries the cluster id.
 pub const CLUSTER_ID_HEADER: &str = "x-etcd-cluster-id";
-/// Header on peer responses of a member that knows of no corruption in its storage.
+/// Peer response header that is set unless the member has detected storage corruption.
 pub const INTACT_HEADER: &str = "x-metastore-storage-intact";
-/// Header that names the version on peer responses.
 const SERVER_VERSION_HEADER: &str = "x-server-version";
 
 /// A member as listed by `/members` on the peer port, in etcd's format.
@@ -42,7 +37,7 @@ pub struct HttpMember {
     /// Peer URLs.
     #[serde(rename = "peerURLs", default)]
     pub peer_urls: Vec<String>,
-    /// Whether it is a learner.
+    /// Whether the member is a learner.
     #[serde(rename = "isLearner", default, skip_serializing_if = "std::ops::Not::not")]
     pub is_learner: bool,
     /// Name; empty before the member has started.
@@ -122,30 +117,30 @@ impl Pages {
     }
 
     fn version(&self) -> HttpResponse {
-        let directory = self.member.directory.current();
-        let cluster = directory.cluster_version.as_deref().unwrap_or("not_decided");
+        let member_list = self.member.member_list.current();
+        let cluster = member_list.cluster_version.as_deref().unwrap_or("not_decided");
         let body = format!(
             r#"{{"etcdserver":"{}","etcdcluster":"{cluster}","storage":"{}"}}"#,
             version::ETCD_VERSION,
-            directory
+            member_list
                 .storage_version()
                 .map_or_else(|| "unknown".to_owned(), |version| version.to_string())
         );
         text(StatusCode::OK, "application/json", body)
     }
 
-    /// Responds from local state. etcd does a linearizable read first, so a joining second member has to wait for a
-    /// timeout, because there is no quorum without it.
+    /// Responds from local state. etcd does a linearizable read first, which times out while a second member is
+    /// joining, because the cluster has no quorum until that member has started.
     fn downgrade_enabled(&self) -> HttpResponse {
-        let directory = self.member.directory.current();
-        let enabled = directory.downgrade_target.is_some().to_string();
+        let member_list = self.member.member_list.current();
+        let enabled = member_list.downgrade_target.is_some().to_string();
         text(StatusCode::OK, "text/plain", enabled)
     }
 
     fn members(&self) -> HttpResponse {
         let members: Vec<HttpMember> = self
             .member
-            .directory
+            .member_list
             .list()
             .into_iter()
             .map(|member| HttpMember {
@@ -158,7 +153,7 @@ impl Pages {
             .collect();
         match serde_json::to_string(&members) {
             Ok(body) => text(StatusCode::OK, "application/json", body + "\n"),
-            Err(problem) => error(StatusCode::INTERNAL_SERVER_ERROR, &problem.to_string()),
+            Err(cause) => error(StatusCode::INTERNAL_SERVER_ERROR, &cause.to_string()),
         }
     }
 }

@@ -25,12 +25,12 @@ const DELETION_PATH: &str = "/deletion.json";
 const HISTORY_PATH: &str = "/history.json";
 /// Maximum prefixes per response.
 const PREFIXES_MAX: usize = 1000;
-/// Maximum names per response.
+/// Maximum key names per response.
 const NAMES_MAX: usize = 100;
 /// Limits concurrent key scans, so that they do not starve other clients of disk I/O.
 static SCAN_PERMITS: Semaphore = Semaphore::const_new(2);
 
-/// Handles a request for one of these paths. Returns `None` for others.
+/// Handles a request for web UI data. Returns `None` for other paths.
 pub(super) async fn handle<B>(member: &Arc<Member>, request: &Request<B>) -> Option<HttpResponse> {
     let path = request.uri().path();
     if ![RECENT_PATH, PREFIXES_PATH, NAMES_PATH, DELETION_PATH, HISTORY_PATH].contains(&path) {
@@ -47,7 +47,7 @@ pub(super) async fn handle<B>(member: &Arc<Member>, request: &Request<B>) -> Opt
     };
     let (status, body) = match result {
         Ok(body) => (StatusCode::OK, body),
-        Err(error) => problem(error),
+        Err(error) => error_response(error),
     };
     let mut response = text(status, "application/json", format!("{body}\n"));
     let headers = response.headers_mut();
@@ -70,7 +70,7 @@ fn parameter<B>(request: &Request<B>, name: &str) -> Vec<u8> {
 
 async fn recent<B>(member: &Member, request: &Request<B>) -> Result<Value, RequestError> {
     let credentials = credentials(request.headers(), request.extensions());
-    // Logging in needs a quorum, so the status of a member without one must not need a login.
+    // Allow anonymous clients: logging in needs a quorum, and the status must remain visible when quorum is lost.
     let is_anonymous = match member.keyspace.check_identified(&credentials).await {
         Err(EtcdError::UserEmpty) => true,
         checked => checked.map(|()| false)?,
@@ -84,7 +84,7 @@ async fn recent<B>(member: &Member, request: &Request<B>) -> Result<Value, Reque
     Ok(recent)
 }
 
-/// Returns the result of `read`, if the client may read the range both before and after it.
+/// Returns the result of `read`, if the client may read the range and permissions did not change during the read.
 async fn authorized<B, T>(
     member: &Member,
     request: &Request<B>,
@@ -139,7 +139,7 @@ async fn history<B>(member: &Member, request: &Request<B>) -> Result<Value, Requ
     }))
 }
 
-/// Returns prefixes or names below a prefix, if the client may read all of them.
+/// Lists the child prefixes or key names under a prefix, if the client may read the whole prefix.
 async fn browse<B>(member: &Member, request: &Request<B>) -> Result<Value, RequestError> {
     let prefix = parameter(request, "prefix");
     let key: &[u8] = if prefix.is_empty() { b"\0" } else { &prefix };
@@ -158,24 +158,23 @@ async fn scan<B>(
     let reader = member.keyspace.reader();
     let wants_prefixes = request.uri().path() == PREFIXES_PATH;
     // The web UI cancels its search on each keystroke, which drops this future and with it the receiver.
-    let (client, _receiver) = oneshot::channel::<()>();
-    // The scan may visit many keys.
+    let (sender, _receiver) = oneshot::channel::<()>();
     let work = tokio::task::spawn_blocking(move || {
         // Hold the permit here, since the scan may outlive the request.
         let _permit = permit;
         if wants_prefixes {
-            return reader.prefixes(&prefix, PREFIXES_MAX).map(show_prefixes);
+            return reader.prefixes(&prefix, PREFIXES_MAX).map(prefixes_json);
         }
         let words = words.split(u8::is_ascii_whitespace);
         let words = words.filter(|word| !word.is_empty()).map(<[u8]>::to_vec);
         let words: Vec<_> = words.collect();
-        let names = reader.names(&prefix, &words, &after, NAMES_MAX, &|| client.is_closed());
+        let names = reader.names(&prefix, &words, &after, NAMES_MAX, &|| sender.is_closed());
         names.map(names_json)
     });
     Ok(work.await.map_err(|_| EtcdError::Stopped)??)
 }
 
-fn show_prefixes(prefixes: Vec<PrefixStats>) -> Value {
+fn prefixes_json(prefixes: Vec<PrefixStats>) -> Value {
     let prefixes = prefixes.into_iter().map(|stats| {
         json!({
             "prefix": key_text::encode(&stats.prefix),
@@ -198,7 +197,7 @@ fn names_json(names: Names) -> Value {
     json!({ "count": names.count, "items": items.collect::<Vec<_>>() })
 }
 
-fn problem(error: RequestError) -> (StatusCode, Value) {
+fn error_response(error: RequestError) -> (StatusCode, Value) {
     let status = tonic::Status::from(error);
     let code = match status.code() {
         Code::PermissionDenied => StatusCode::FORBIDDEN,

@@ -1,7 +1,7 @@
 //! AppendEntries and heartbeats, pipelined with in-order responses.
 //!
-//! A connection carries successive sessions, one per call to openraft's `stream_append`. A cancelled session leaves
-//! responses behind, so each response carries its session number.
+//! A connection carries successive sessions, one per call to openraft's `stream_append`. Responses to a cancelled
+//! session may still arrive, so each response carries its session number.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -23,6 +23,7 @@ use super::dialer::{Connection, DialError};
 use super::frame::{FrameWriter, next_with_keepalive};
 use super::peers::Link;
 use crate::apply::RaftNode;
+use crate::error::MessageError::{self, NoVote};
 use crate::invariants::Invariants;
 use crate::leadership::Contact;
 use crate::raft_types::{
@@ -51,7 +52,7 @@ pub(crate) struct AppendClient {
     link: Arc<Link>,
     /// Never locked. The mutex only makes this type `Sync`, as openraft requires.
     connection: Mutex<Option<AppendConnection>>,
-    /// Kept across calls, because openraft cancels slow heartbeats.
+    /// The dial in progress. Kept across calls, because openraft cancels slow heartbeats.
     connecting: Option<JoinHandle<std::result::Result<Connection, DialError>>>,
 }
 
@@ -59,27 +60,26 @@ struct AppendConnection {
     connection: Connection,
     session: u64,
     /// False while a frame is being written and after an error.
-    clean: bool,
-    /// Since when we have been waiting for a response. Outlives sessions, because openraft cancels a heartbeat long
+    reusable: bool,
+    /// When the wait for a response began. Outlives sessions, because openraft cancels a heartbeat long
     /// before its response is overdue.
     waiting_since: Option<Instant>,
 }
 
 impl AppendConnection {
-    /// Whether another session can use the connection.
     fn is_usable(&mut self, progress_timeout: Duration) -> bool {
         // Drain late responses to cancelled sessions, and detect EOF.
         while let Some(response) =
             self.connection.reader.next::<peer::AppendResponse>().now_or_never()
         {
             self.waiting_since = None;
-            self.clean &= matches!(response, Ok(Some(_)));
-            if !self.clean {
+            self.reusable &= matches!(response, Ok(Some(_)));
+            if !self.reusable {
                 break;
             }
         }
         let overdue = self.waiting_since.is_some_and(|since| since.elapsed() > progress_timeout);
-        self.clean && !overdue
+        self.reusable && !overdue
     }
 }
 
@@ -91,12 +91,12 @@ enum Event {
     Aborted,
 }
 
-/// Keeps the connection for this member's next term as leader, when it may be unable to open a new one.
+/// Pools the connection for this member's next term as leader, because dialing may fail by then.
 impl Drop for AppendClient {
     fn drop(&mut self) {
         let timeout = self.link.progress_timeout();
         if let Some(idle) = self.connection.get_mut().take()
-            && idle.clean
+            && idle.reusable
             && idle.waiting_since.is_none_or(|since| since.elapsed() <= timeout)
         {
             self.link.idle_appends.lock().push((idle.connection, idle.session));
@@ -147,7 +147,7 @@ impl AppendClient {
         let link = &self.link;
         while let Some((connection, session)) = link.idle_appends.lock().pop() {
             let mut idle =
-                AppendConnection { connection, session, clean: true, waiting_since: None };
+                AppendConnection { connection, session, reusable: true, waiting_since: None };
             if idle.is_usable(timeout) {
                 *current = Some(idle);
                 return Ok(());
@@ -162,7 +162,7 @@ impl AppendClient {
         let connection =
             result.unwrap_or_else(|error| Err(DialError::Unreachable(error.to_string())))?;
         *self.connection.get_mut() =
-            Some(AppendConnection { connection, session: 0, clean: true, waiting_since: None });
+            Some(AppendConnection { connection, session: 0, reusable: true, waiting_since: None });
         Ok(())
     }
 
@@ -200,7 +200,7 @@ impl AppendClient {
                     sent.push_back((now, bytes));
                     sent_bytes += bytes;
                     connection.waiting_since.get_or_insert(now);
-                    connection.clean = false;
+                    connection.reusable = false;
                     writer.put(&request_to_message(request, session, link.matched_index(term)));
                     let flushed = tokio::select! {
                         flushed = writer.flush_within(timeout) => flushed,
@@ -209,14 +209,13 @@ impl AppendClient {
                     if let Err(error) = flushed {
                         break error.to_string();
                     }
-                    connection.clean = true;
+                    connection.reusable = true;
                 }
-                // Flow control: a follower responds after syncing, so this bounds what a slow one must buffer.
+                // Flow control: followers respond after syncing, so this bounds what a slow follower must buffer.
                 let has_capacity = sent.len() < REQUESTS_IN_FLIGHT_MAX && sent_bytes < bytes_max;
                 let oldest = sent.front().map(|(at, _)| *at);
                 let waiting = oldest.is_some();
                 if !waiting && !input_open {
-                    // Every request has its response, and the input has ended.
                     return;
                 }
                 let silent_since = oldest.map_or(last_response_at, |oldest| oldest.max(last_response_at));
@@ -270,7 +269,7 @@ impl AppendClient {
                     Err(reason) => break reason,
                 }
             };
-            connection.clean = false;
+            connection.reusable = false;
             link.counters.append_failures.fetch_add(1, Ordering::Relaxed);
             yield Err(unreachable(failure));
         }
@@ -339,7 +338,9 @@ fn request_to_message(
     }
 }
 
-fn request_from_message(message: peer::AppendRequest) -> std::result::Result<Request, String> {
+fn request_from_message(
+    message: peer::AppendRequest,
+) -> std::result::Result<Request, MessageError> {
     let entries = message
         .entries
         .into_iter()
@@ -347,12 +348,12 @@ fn request_from_message(message: peer::AppendRequest) -> std::result::Result<Req
             Ok(Entry {
                 log_id: log_id(entry.term, entry.index),
                 payload: Payload::decode(entry.payload)
-                    .map_err(|error| format!("entry {}: {error}", entry.index))?,
+                    .map_err(|error| MessageError::Entry(entry.index, error))?,
             })
         })
-        .collect::<std::result::Result<_, String>>()?;
+        .collect::<std::result::Result<_, MessageError>>()?;
     Ok(Request {
-        vote: vote_from_message(message.vote.ok_or("the append has no vote")?),
+        vote: vote_from_message(message.vote.ok_or(NoVote("append"))?),
         prev_log_id: message.previous.map(log_id_from_message),
         leader_commit: message.committed.map(log_id_from_message),
         entries,
@@ -371,7 +372,7 @@ fn response_to_message(session: u64, response: Response) -> peer::AppendResponse
     peer::AppendResponse { session, result: Some(result) }
 }
 
-/// The receiving side: passes requests to the core until the connection closes.
+/// The receiving side: passes requests to openraft until the connection closes.
 pub(crate) async fn serve_appends(
     connection: Connection,
     raft: RaftNode,
@@ -397,10 +398,14 @@ pub(crate) async fn serve_appends(
                 return;
             }
         };
-        let (number, acknowledged) = (message.session, message.acknowledged);
+        let (session_number, acknowledged) = (message.session, message.acknowledged);
         if !recovery.can_acknowledge() {
             let result = Some(recovery.rejection());
-            if responses.send(peer::AppendResponse { session: number, result }).await.is_err() {
+            if responses
+                .send(peer::AppendResponse { session: session_number, result })
+                .await
+                .is_err()
+            {
                 return;
             }
             continue;
@@ -408,7 +413,7 @@ pub(crate) async fn serve_appends(
         let request = match request_from_message(message) {
             Ok(request) => request,
             Err(reason) => {
-                tracing::error!(reason, "received a malformed append from the leader");
+                tracing::error!(%reason, "received a malformed append from the leader");
                 return;
             }
         };
@@ -416,18 +421,18 @@ pub(crate) async fn serve_appends(
         let positions = request.prev_log_id.into_iter().chain(entries).map(position);
         invariants.check_leader(request.vote.leader_id.term, positions);
         let requests = match &session {
-            Some((current, requests)) if *current == number => requests.clone(),
+            Some((current, requests)) if *current == session_number => requests.clone(),
             _ => {
                 let (requests, receiver) = mpsc::channel(REQUESTS_IN_FLIGHT_MAX);
                 tokio::spawn(serve_session(
-                    number,
+                    session_number,
                     receiver,
                     raft.clone(),
                     contact.clone(),
                     (recovery.clone(), acknowledged),
                     responses.clone(),
                 ));
-                session = Some((number, requests.clone()));
+                session = Some((session_number, requests.clone()));
                 requests
             }
         };
@@ -441,7 +446,6 @@ fn send_keepalive(responses: &mpsc::Sender<peer::AppendResponse>) {
     let _ = responses.try_send(peer::AppendResponse::default());
 }
 
-/// Handles the requests of one session.
 async fn serve_session(
     session: u64,
     mut requests: mpsc::Receiver<Request>,

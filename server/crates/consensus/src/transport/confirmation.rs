@@ -10,8 +10,8 @@ use super::control::{self, method};
 use crate::apply::RaftNode;
 use crate::raft_types::{RaftVote, log_id_to_message, vote_to_message};
 
-/// Confirms this leader's `vote` with a quorum, and sends the confirmation to `member`. On failure, the member resends
-/// its nonce.
+/// Confirms this leader's `vote` with a quorum, and sends the confirmation to `member`. On failure, the member's next
+/// append response triggers a retry.
 pub(crate) async fn confirm_recovery(
     raft: RaftNode,
     peers: Arc<Peers>,

@@ -11,6 +11,7 @@ use openraft::raft::{
 use prost::Message;
 
 use crate::apply::RaftNode;
+use crate::error::MessageError::{self, Core, Missing, NoVote, Recovering};
 use crate::error::ReadIndexError;
 use crate::leadership::{Contact, Leadership};
 use crate::raft_types::{
@@ -30,14 +31,13 @@ pub(crate) mod method {
     /// A no-op. An isolated member sends it to find out whether it was removed.
     pub(crate) const PING: u32 = 5;
     pub(crate) const CONFIRM_LEADER: u32 = 6;
-    /// Handled by `LeaderLoss`.
+    /// Handled by `LeaderLossDetector`.
     pub(crate) const LEADER_LOSS: u32 = 7;
     /// An extra heartbeat. openraft keeps only one of its own in flight.
     pub(crate) const HEARTBEAT: u32 = 8;
     pub(crate) const CONFIRM_RECOVERY: u32 = 12;
 }
 
-/// Handles control calls.
 pub(crate) struct ControlService {
     pub(crate) raft: RaftNode,
     pub(crate) leadership: Arc<Leadership>,
@@ -47,11 +47,10 @@ pub(crate) struct ControlService {
 }
 
 impl ControlService {
-    pub(crate) async fn call(&self, method: u32, body: Bytes) -> Result<Bytes, String> {
-        let recovering = || Err("the member is recovering lost log entries".to_owned());
+    pub(crate) async fn call(&self, method: u32, body: Bytes) -> Result<Bytes, MessageError> {
         match method {
             method::HEARTBEAT | method::CONFIRM_LEADER if !self.recovery.can_acknowledge() => {
-                recovering()
+                Err(Recovering)
             }
             method::CONFIRM_RECOVERY => {
                 self.recovery.confirm(&self.raft, decode(body)?).await.map(|()| Bytes::new())
@@ -59,29 +58,29 @@ impl ControlService {
             method::VOTE | method::PRE_VOTE => {
                 let request = vote_request_from_message(decode(body)?)?;
                 if !self.recovery.can_vote_for(request.last_log_id.map(position)) {
-                    return recovering();
+                    return Err(Recovering);
                 }
                 let result = if method == method::VOTE {
                     self.raft.vote(request).await
                 } else {
                     self.raft.pre_vote(request).await
                 };
-                let response = result.map_err(|error| error.to_string())?;
+                let response = result.map_err(|error| Core(error.into()))?;
                 if method == method::VOTE && response.vote_granted {
-                    self.contact.voted();
+                    self.contact.record_vote();
                 }
                 Ok(encode(&vote_response_to_message(&response)))
             }
             method::TRANSFER_LEADER => {
                 let request = transfer_request_from_message(decode(body)?)?;
                 if !self.recovery.can_campaign() {
-                    return recovering();
+                    return Err(Recovering);
                 }
                 let response = self
                     .raft
                     .handle_transfer_leader(request)
                     .await
-                    .map_err(|error| error.to_string())?;
+                    .map_err(|error| Core(error.into()))?;
                 Ok(encode(&transfer_response_to_message(response)))
             }
             method::READ_INDEX => Ok(encode(&read_index_to_message(self.read_index().await))),
@@ -95,7 +94,7 @@ impl ControlService {
                     leader_commit: None,
                 };
                 let response = self.raft.append_entries(heartbeat).await;
-                let response = response.map_err(|error| error.to_string())?;
+                let response = response.map_err(|error| Core(error.into()))?;
                 let is_confirmed = !matches!(response, AppendEntriesResponse::HigherVote(_));
                 if is_confirmed {
                     let leader = vote.leader_id;
@@ -109,10 +108,10 @@ impl ControlService {
                     let current_vote = state.vote_ref().leader_id;
                     current_vote.term < leader.leader_id.term || current_vote == leader.leader_id
                 });
-                let is_confirmed = query.await.map_err(|error| error.to_string())?;
+                let is_confirmed = query.await.map_err(|error| Core(error.into()))?;
                 Ok(encode(&peer::ConfirmLeaderResponse { is_confirmed }))
             }
-            other => Err(format!("unknown control call {other}")),
+            other => Err(MessageError::UnknownMethod(other)),
         }
     }
 
@@ -128,8 +127,8 @@ pub(crate) fn encode(message: &impl Message) -> Bytes {
     message.encode_to_vec().into()
 }
 
-pub(crate) fn decode<M: Message + Default>(body: Bytes) -> Result<M, String> {
-    M::decode(body).map_err(|error| error.to_string())
+pub(crate) fn decode<M: Message + Default>(body: Bytes) -> Result<M, MessageError> {
+    Ok(M::decode(body)?)
 }
 
 pub(crate) fn vote_request_to_message(request: &VoteRequest<TypeConfig>) -> peer::VoteRequest {
@@ -142,9 +141,9 @@ pub(crate) fn vote_request_to_message(request: &VoteRequest<TypeConfig>) -> peer
 
 fn vote_request_from_message(
     message: peer::VoteRequest,
-) -> Result<VoteRequest<TypeConfig>, String> {
+) -> Result<VoteRequest<TypeConfig>, MessageError> {
     Ok(VoteRequest {
-        vote: vote_from_message(message.vote.ok_or("the vote request has no vote")?),
+        vote: vote_from_message(message.vote.ok_or(NoVote("vote request"))?),
         last_log_id: message.last_log.map(log_id_from_message),
         leadership_transfer: message.leadership_transfer,
     })
@@ -160,9 +159,9 @@ fn vote_response_to_message(response: &VoteResponse<TypeConfig>) -> peer::VoteRe
 
 pub(crate) fn vote_response_from_message(
     message: peer::VoteResponse,
-) -> Result<VoteResponse<TypeConfig>, String> {
+) -> Result<VoteResponse<TypeConfig>, MessageError> {
     Ok(VoteResponse {
-        vote: vote_from_message(message.vote.ok_or("the vote response has no vote")?),
+        vote: vote_from_message(message.vote.ok_or(NoVote("vote response"))?),
         vote_granted: message.granted,
         last_log_id: message.last_log.map(log_id_from_message),
     })
@@ -180,9 +179,9 @@ pub(crate) fn transfer_request_to_message(
 
 fn transfer_request_from_message(
     message: peer::TransferLeaderRequest,
-) -> Result<TransferLeaderRequest<TypeConfig>, String> {
+) -> Result<TransferLeaderRequest<TypeConfig>, MessageError> {
     Ok(TransferLeaderRequest::new(
-        vote_from_message(message.from_leader.ok_or("the transfer has no vote")?),
+        vote_from_message(message.from_leader.ok_or(NoVote("transfer"))?),
         message.to,
         message.last_log.map(log_id_from_message),
     ))
@@ -212,13 +211,13 @@ fn transfer_response_to_message(
 
 pub(crate) fn transfer_response_from_message(
     message: peer::TransferLeaderResponse,
-) -> Result<Result<(), TransferLeaderError<TypeConfig>>, String> {
+) -> Result<Result<(), TransferLeaderError<TypeConfig>>, MessageError> {
     use peer::transfer_leader_response::Rejection;
     match message.rejection {
         None => Ok(Ok(())),
         Some(Rejection::VoteChanged(changed)) => Ok(Err(TransferLeaderError::VoteChanged {
-            expected: vote_from_message(changed.expected.ok_or("no expected vote")?),
-            actual: vote_from_message(changed.actual.ok_or("no actual vote")?),
+            expected: vote_from_message(changed.expected.ok_or(Missing("expected vote"))?),
+            actual: vote_from_message(changed.actual.ok_or(Missing("actual vote"))?),
         })),
         Some(Rejection::LogNotFlushed(log)) => Ok(Err(TransferLeaderError::LogNotFlushed {
             expected: log.expected.map(log_id_from_message),
@@ -258,7 +257,7 @@ pub(crate) fn read_index_from_message(
         Outcome::NoLeader => Err(ReadIndexError::NoLeader),
         Outcome::LeaderChanged => Err(ReadIndexError::LeaderChanged),
         Outcome::TimedOut => Err(ReadIndexError::TimedOut),
-        // The leader is stopping, this member is not.
+        // The leader has stopped, not this member, so return a retryable error.
         Outcome::Stopped => Err(ReadIndexError::NoLeader),
     }
 }

@@ -12,14 +12,14 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{join_all, select_ok};
-use metastore_proto::peer;
+use metastore_proto::{MemberId, peer};
 use parking_lot::Mutex;
 
 use super::Connector;
-use super::frame::{FrameReader, FrameWriter, MAGIC, PROTOCOL, split};
+use super::frame::{FrameReader, FrameWriter, MAGIC, PROTOCOL_VERSION, split};
 use crate::counters::Counters;
 use crate::error::PeerError;
-use crate::peers::{PeerAddress, PeerDirectory, PeerHandler};
+use crate::peers::{PeerAddress, PeerHandler, PeerResolver};
 use crate::recovery::StorageHealth;
 
 /// Standby connections per peer: for entries, heartbeats, control calls, large calls and a snapshot.
@@ -27,23 +27,21 @@ const STANDBY_CONNECTIONS: usize = 5;
 /// How long to wait for a standby connection before racing a new connection against it.
 const STANDBY_HEAD_START: Duration = Duration::from_millis(250);
 
-/// Timeouts of peer connections.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Timeouts {
-    /// Covers the TCP, TLS and peer handshakes, which take four round trips.
+    /// Timeout for the TCP, TLS and peer handshakes together, which take four round trips.
     pub(crate) connect: Duration,
     /// Maximum silence from a peer with a request in flight, on top of the round trip. Peers send keepalives while
     /// receiving and syncing.
     pub(crate) progress: Duration,
     /// The longest round trip at which members can still elect a leader.
     pub(crate) round_trip_max: Duration,
-    /// Covers a leadership transfer request. The target syncs its log before responding.
+    /// Timeout of a leadership transfer request. The target syncs its log before responding.
     pub(crate) transfer: Duration,
     /// Maximum time without progress in a snapshot transfer.
     pub(crate) snapshot_progress: Duration,
 }
 
-/// The IDs of this member and its cluster.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Identity {
     pub(crate) cluster_id: u64,
@@ -63,7 +61,6 @@ impl Connection {
     }
 }
 
-/// Why dialing failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DialError {
     /// The member is not responding, or a different member is at its address.
@@ -76,7 +73,9 @@ pub(crate) enum DialError {
 impl DialError {
     pub(crate) fn to_peer_error(&self, member: u64) -> PeerError {
         match self {
-            Self::Unreachable(reason) => PeerError::Unreachable { member, reason: reason.clone() },
+            Self::Unreachable(reason) => {
+                PeerError::Unreachable { member: MemberId(member), reason: reason.clone() }
+            }
             Self::Removed => PeerError::Removed,
         }
     }
@@ -86,14 +85,14 @@ impl DialError {
 pub(crate) struct Dialer {
     pub(crate) health: Arc<dyn StorageHealth>,
     pub(crate) identity: Identity,
-    pub(crate) directory: Arc<dyn PeerDirectory>,
+    pub(crate) resolver: Arc<dyn PeerResolver>,
     pub(crate) handler: Arc<dyn PeerHandler>,
     pub(crate) connector: Arc<dyn Connector>,
     pub(crate) counters: Arc<Counters>,
     pub(crate) timeouts: Timeouts,
     /// Maximum unacknowledged entry bytes per follower.
     pub(crate) append_bytes_max: usize,
-    /// Connections without a channel, by member.
+    /// Standby connections, by member ID.
     pub(crate) standby: Mutex<BTreeMap<u64, Vec<(PeerAddress, Connection)>>>,
 }
 
@@ -130,7 +129,7 @@ impl Dialer {
         result
     }
 
-    /// Replenishes the standby connections to `members`, and closes those to anyone else.
+    /// Replenishes the standby connections to `members`, and closes those to other peers.
     pub(crate) async fn refill_standby(&self, members: &[u64]) {
         self.standby.lock().retain(|member, _| members.contains(member));
         let refill = async |member: u64| {
@@ -164,7 +163,8 @@ impl Dialer {
     ) -> Result<Connection, DialError> {
         let new = async { Ok(self.try_addresses(member, channel).await?.1) }.boxed();
         let standby = self.with_standby(member, Vec::pop);
-        let Some((address, connection)) = standby.filter(|_| !self.directory.is_removed(member))
+        let Some((address, connection)) =
+            standby.filter(|_| !self.resolver.is_removed(MemberId(member)))
         else {
             return new.await;
         };
@@ -182,13 +182,13 @@ impl Dialer {
         member: u64,
         channel: peer::Channel,
     ) -> Result<(PeerAddress, Connection), DialError> {
-        if self.directory.is_removed(member) {
+        if self.resolver.is_removed(MemberId(member)) {
             return Err(DialError::Unreachable("the member was removed".into()));
         }
-        let mut last = DialError::Unreachable("no address is known".into());
-        for address in self.directory.addresses(member) {
+        let mut last_error = DialError::Unreachable("no address is known".into());
+        for address in self.resolver.addresses(MemberId(member)) {
             let attempt = self.try_address(member, channel, address.clone());
-            last = match tokio::time::timeout(self.timeouts.connect, attempt).await {
+            last_error = match tokio::time::timeout(self.timeouts.connect, attempt).await {
                 Ok(Ok(connection)) => return Ok((address, connection)),
                 Ok(Err(DialError::Removed)) => return Err(DialError::Removed),
                 Ok(Err(DialError::Unreachable(reason))) => {
@@ -200,7 +200,7 @@ impl Dialer {
                 )),
             };
         }
-        Err(last)
+        Err(last_error)
     }
 
     async fn try_address(
@@ -232,7 +232,7 @@ impl Dialer {
     ) -> Result<Connection, DialError> {
         let unreachable = |error: io::Error| self.unreachable(&error);
         writer.put(&peer::Hello {
-            protocol: PROTOCOL,
+            protocol: PROTOCOL_VERSION,
             cluster_id: self.identity.cluster_id,
             sender: self.identity.member_id,
             target: member,

@@ -29,10 +29,9 @@ use crate::peers::BoxedStream;
 /// and TLS with 0x16.
 pub(crate) const MAGIC: &[u8] = b"metastore-peer\n";
 
-/// The protocol version.
-pub(crate) const PROTOCOL: u32 = 1;
+pub(crate) const PROTOCOL_VERSION: u32 = 1;
 
-/// Maximum message size. Anything larger comes from a broken or foreign sender: a batch is at most 1 MiB or one entry,
+/// Maximum message size. Anything larger comes from a faulty or non-peer sender: a batch is at most 1 MiB or one entry,
 /// and the request size limit bounds an entry.
 const MESSAGE_BYTES_MAX: usize = 256 * 1024 * 1024;
 
@@ -229,7 +228,7 @@ impl FrameWriter {
     }
 
     pub(crate) async fn close(&mut self) {
-        // The other side may have closed before.
+        // The peer may already have closed the connection.
         let _ = self.stream.shutdown().await;
     }
 }
@@ -245,7 +244,7 @@ pub fn put_frame<M: Message>(buffer: &mut BytesMut, message: &M) {
     let length = buffer.len() - start - HEADER_BYTES;
     assert!(
         length <= MESSAGE_BYTES_MAX,
-        "a message of {length} bytes: the limit on requests is above what a frame can carry"
+        "a message of {length} bytes exceeds the maximum frame size"
     );
     let checksum = crc32c::crc32c(&buffer[start + HEADER_BYTES..]);
     let mut header = &mut buffer[start..start + HEADER_BYTES];
@@ -253,7 +252,6 @@ pub fn put_frame<M: Message>(buffer: &mut BytesMut, message: &M) {
     header.put_u32_le(checksum);
 }
 
-/// Splits a connection into its reading and writing halves.
 pub(crate) fn split(
     stream: BoxedStream,
     counters: Arc<PeerCounters>,

@@ -1,7 +1,7 @@
 //! Fast failover: replaces a crashed leader without waiting for the election timeout.
 //!
 //! The kernel closes a dead process's connections immediately. A follower that loses its connection to the leader
-//! probes the leader's address, and "connection refused" means that the process has exited. It campaigns once a quorum
+//! probes the leader's address, and "connection refused" means that the process has exited. It campaigns if a quorum
 //! agrees. So a leader is not replaced if only one member cannot reach it, or if it has reconnected.
 //!
 //! A network failure does not refuse connections, so it is left to the election timeout.
@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use metastore_proto::peer;
+use metastore_proto::{MemberId, peer};
 use openraft::raft::TransferLeaderRequest;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -27,7 +27,6 @@ use crate::recovery::RecoveryGate;
 
 /// Probes per lost connection. The leader's listener may close slightly after its connections.
 const PROBES_MAX: usize = 3;
-/// Delay between probes.
 const PROBE_INTERVAL: Duration = Duration::from_millis(5);
 /// Members campaign in turns to avoid split votes. Each turn lasts this long, plus the time to poll the others.
 const TURN: Duration = Duration::from_millis(15);
@@ -35,12 +34,11 @@ const TURN: Duration = Duration::from_millis(15);
 const TURNS_MAX: usize = 3;
 
 /// Detects that the leader's process has exited.
-pub(crate) struct LeaderLoss {
+pub(crate) struct LeaderLossDetector {
     pub(crate) member: u64,
     pub(crate) raft: RaftNode,
     pub(crate) leadership: Arc<Leadership>,
     pub(crate) dialer: Arc<Dialer>,
-    /// Timeout of one probe.
     pub(crate) probe_timeout: Duration,
     /// Open append and heartbeat connections, by sender. A crash closes them all at once.
     pub(crate) connections: Mutex<BTreeMap<u64, usize>>,
@@ -50,7 +48,7 @@ pub(crate) struct LeaderLoss {
     pub(crate) recovery: Arc<RecoveryGate>,
 }
 
-impl LeaderLoss {
+impl LeaderLossDetector {
     /// Records a new append or heartbeat connection from `sender`.
     pub(crate) fn on_connect(&self, sender: u64) {
         *self.connections.lock().entry(sender).or_default() += 1;
@@ -65,7 +63,7 @@ impl LeaderLoss {
         if role.leader != Some(sender) || self.is_connected(sender) {
             return;
         }
-        // A leader whose address is wrong may have reconnected meanwhile.
+        // Check again after the probe: a live leader with a wrong peer URL may have reconnected meanwhile.
         if !self.has_exited(sender).await || self.is_connected(sender) {
             return;
         }
@@ -78,12 +76,12 @@ impl LeaderLoss {
         self.campaign(sender, role.term).await;
     }
 
-    /// Whether this member has lost that leader, too.
+    /// Whether this member has also detected the exit of the leader named in `request`.
     pub(crate) fn has_lost(&self, request: &peer::LeaderLossRequest) -> bool {
         self.lost.lock().as_ref() == Some(request) && !self.is_connected(request.leader)
     }
 
-    /// Campaigns after losing the leader `lost`. Returns once there is a newer term.
+    /// Campaigns to replace the leader `lost`, until the term changes, the leader reconnects, or the attempts run out.
     async fn campaign(&self, lost: u64, term: u64) {
         let membership = self.leadership.membership();
         let voters: BTreeSet<u64> = membership.voter_ids().filter(|id| *id != lost).collect();
@@ -102,11 +100,10 @@ impl LeaderLoss {
                 return;
             }
             if quorum_has_lost && self.recovery.can_campaign() {
-                // Present this to openraft as a leadership transfer, so that the others do not wait for the lease to
-                // expire.
+                // Campaign as in a leadership transfer, so that voters do not wait for the leader lease to expire.
                 let vote = RaftVote::new_committed(term, lost);
                 let transfer = TransferLeaderRequest::new(vote, self.member, None);
-                // Fails only when the core has stopped.
+                // Fails only when openraft has stopped.
                 let _ = self.raft.handle_transfer_leader(transfer).await;
             }
             tokio::time::sleep(turn * (voters.len() - rank) as u32).await;
@@ -150,7 +147,7 @@ impl LeaderLoss {
 
     /// Whether all addresses of the member refuse connections.
     async fn refuses_connections(&self, member: u64) -> bool {
-        let addresses = self.dialer.directory.addresses(member);
+        let addresses = self.dialer.resolver.addresses(MemberId(member));
         let has_address = !addresses.is_empty();
         for address in addresses {
             let connect = self.dialer.connector.connect(address);

@@ -48,14 +48,14 @@ pub trait Connector: Send + Sync + 'static {
     }
 }
 
-/// Resolves to the stream, positioned after the magic line, or to `None` if it speaks another protocol and was passed
-/// to another handler.
+/// Protocol detection on an accepted connection. Resolves to the stream, positioned after [`PEER_MAGIC`], or to `None`
+/// if the client does not use the peer protocol.
 pub type Negotiation = BoxFuture<'static, io::Result<Option<BoxedStream>>>;
 
 /// Accepts peer connections.
 pub trait Listener: Send + 'static {
-    /// Accepts the next connection. The returned future detects its protocol. It runs under a timeout and must not
-    /// delay other connections. Must be cancel safe.
+    /// Accepts the next connection. Must be cancel safe. The returned [`Negotiation`] runs in its own task under a
+    /// timeout, so slow steps such as the TLS handshake belong there.
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Negotiation>>;
 
     /// Waits until the process is below its connection limit. Must be cancel safe.

@@ -16,14 +16,14 @@ pub async fn negotiate(
     mut stream: BoxedStream,
     handler: &dyn PeerHandler,
 ) -> io::Result<Option<BoxedStream>> {
-    let mut first = [0_u8; MAGIC.len()];
+    let mut prefix = [0_u8; MAGIC.len()];
     let mut length = 0;
-    while length < first.len() {
-        let read = stream.read(&mut first[length..]).await?;
+    while length < prefix.len() {
+        let read = stream.read(&mut prefix[length..]).await?;
         length += read;
-        if first[..length] != MAGIC[..length] {
-            let first = Bytes::copy_from_slice(&first[..length]);
-            handler.foreign_connection(first, stream);
+        if prefix[..length] != MAGIC[..length] {
+            let prefix = Bytes::copy_from_slice(&prefix[..length]);
+            handler.foreign_connection(prefix, stream);
             return Ok(None);
         }
         if read == 0 {

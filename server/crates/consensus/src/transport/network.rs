@@ -51,7 +51,7 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
 pub(crate) struct PeerNetwork {
     append: AppendClient,
     link: Arc<Link>,
-    /// Whether it sends entries rather than heartbeats.
+    /// True for the replication client, false for the heartbeat client.
     replicates: bool,
 }
 
@@ -157,8 +157,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
     }
 }
 
-/// Slightly less than openraft's own timeout, which would cancel the call silently. Only our timeout resets a dead
-/// connection.
+/// Slightly below openraft's own timeout, which would cancel the call without resetting a dead connection.
 fn vote_timeout(option: &RPCOption) -> Duration {
     option.hard_ttl() * 49 / 50
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use metastore_proto::peer;
+use metastore_proto::{MemberId, peer};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
@@ -36,7 +36,7 @@ pub(crate) struct Link {
     /// Append connections of earlier terms, each with the number of its last session.
     pub(crate) idle_appends: Mutex<Vec<(Connection, u64)>>,
     matched: Mutex<MatchedEntry>,
-    /// Aborts the current append session. openraft will not purge the entries it needs while it lasts.
+    /// Aborts the current append session, so that openraft can purge the entries that the session pins.
     pub(crate) abort_replication: Notify,
     /// The peer's nonce, if it is waiting for a recovery confirmation.
     pub(crate) recovering: Mutex<Option<u64>>,
@@ -66,18 +66,17 @@ impl Link {
         result
     }
 
-    /// How long this peer may stay silent.
     pub(crate) fn progress_timeout(&self) -> Duration {
         self.dialer.progress_timeout(self.member)
     }
 
     pub(crate) fn record_matched(&self, term: u64, matched: Option<LogId>) {
         let index = matched.map(|log_id| log_id.index);
-        let mut before = self.matched.lock();
-        if before.term != term {
-            *before = MatchedEntry { term, index };
+        let mut current = self.matched.lock();
+        if current.term != term {
+            *current = MatchedEntry { term, index };
         } else {
-            before.index = before.index.max(index);
+            current.index = current.index.max(index);
         }
     }
 
@@ -153,7 +152,7 @@ impl Peers {
 
     /// Drops the links to removed members.
     pub(crate) fn prune_removed(&self) {
-        self.links.lock().retain(|member, _| !self.dialer.directory.is_removed(*member));
+        self.links.lock().retain(|member, _| !self.dialer.resolver.is_removed(MemberId(*member)));
     }
 
     pub(crate) async fn call(
@@ -178,7 +177,7 @@ impl Peers {
         }
     }
 
-    /// Asks a voter whether it has lost this leader.
+    /// Whether `voter` has also detected the exit of the leader named in `request`.
     pub(crate) async fn has_lost(&self, voter: u64, request: &peer::LeaderLossRequest) -> bool {
         let link = self.link(voter);
         let (body, timeout) = (control::encode(request), link.progress_timeout());

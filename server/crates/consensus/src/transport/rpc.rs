@@ -21,11 +21,11 @@ use crate::error::PeerError;
 use crate::peers::PeerHandler;
 
 /// Bytes to coalesce into one write.
-const WRITE_BYTES: usize = 256 * 1024;
+const WRITE_BATCH_BYTES: usize = 256 * 1024;
 /// How long a write may stall before the connection is closed.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Capacity of the send queue. When it is full, callers wait within their own timeout.
-const CALLS_UNSENT_MAX: usize = 1024;
+const SEND_QUEUE_CAPACITY: usize = 1024;
 /// Request bytes that the server processes concurrently per connection. Beyond this, it stops reading.
 const CALL_BYTES_MAX: u32 = 64 << 20;
 /// Minimum bytes charged per call, to cover its task and response.
@@ -52,7 +52,7 @@ pub(crate) struct RpcClient {
 impl RpcClient {
     /// Spawns the connection task on the current runtime.
     pub(crate) fn start(dialer: Arc<Dialer>, member: u64, channel: peer::Channel) -> Self {
-        let (calls, receiver) = mpsc::channel(CALLS_UNSENT_MAX);
+        let (calls, receiver) = mpsc::channel(SEND_QUEUE_CAPACITY);
         let reset = Arc::new(Notify::new());
         let client = Client { dialer, member, channel, reset: reset.clone() };
         tokio::spawn(client.run(receiver));
@@ -76,7 +76,7 @@ impl RpcClient {
         tokio::time::timeout(timeout, completed).await.unwrap_or(Err(PeerError::TimedOut))
     }
 
-    /// Closes the connection unless it is new. For callers that detect a dead connection before the kernel does.
+    /// Closes a connection that seems dead, unless it was opened within the connect timeout.
     pub(crate) fn reset(&self) {
         self.reset.notify_waiters();
     }
@@ -129,17 +129,17 @@ impl Client {
         interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let opened = Instant::now();
         let mut next_id = PING_ID;
-        let mut next = Next::Call(first);
+        let mut next = Event::Call(first);
         loop {
             match next {
-                Next::Call(call) => {
-                    // Time without a pending call does not count.
+                Event::Call(call) => {
+                    // Idle time does not count towards the liveness timeout.
                     if pending.lock().is_empty() {
                         interval.reset();
                     }
                     enqueue(&mut writer, &pending, &mut next_id, call);
                 }
-                Next::Tick => {
+                Event::Tick => {
                     let waiting = !pending.lock().is_empty();
                     match liveness.tick(waiting, received.load(Ordering::Relaxed)) {
                         LivenessAction::Alive => {}
@@ -152,7 +152,7 @@ impl Client {
                     }
                 }
             }
-            while writer.buffered() < WRITE_BYTES
+            while writer.buffered() < WRITE_BATCH_BYTES
                 && let Ok(call) = calls.try_recv()
             {
                 enqueue(&mut writer, &pending, &mut next_id, call);
@@ -166,12 +166,12 @@ impl Client {
             }
             next = tokio::select! {
                 call = calls.recv() => match call {
-                    Some(call) => Next::Call(call),
+                    Some(call) => Event::Call(call),
                     None => break,
                 },
-                _ = interval.tick(), if !pending.lock().is_empty() => Next::Tick,
+                _ = interval.tick(), if !pending.lock().is_empty() => Event::Tick,
                 _ = &mut responses => break,
-                // A call that had to connect first may time out on a healthy connection, so keep a new one.
+                // A call that had to connect first may time out on a healthy connection, so do not reset a recent one.
                 () = self.reset.notified(), if opened.elapsed() > self.dialer.timeouts.connect => break,
             };
         }
@@ -182,14 +182,13 @@ impl Client {
     }
 }
 
-/// Next event for the task of a connection.
-enum Next {
+enum Event {
     Call(Call),
     Tick,
 }
 
 /// Distinguishes a slow handler from a dead connection. A client that is waiting for a response sends a ping after one
-/// silent interval, and closes the connection after a second.
+/// silent interval, and closes the connection after two.
 #[derive(Default)]
 pub struct Liveness {
     received: u64,
@@ -199,11 +198,11 @@ pub struct Liveness {
 /// What to do with a connection after a liveness check.
 #[derive(Debug, PartialEq, Eq)]
 pub enum LivenessAction {
-    /// Keep it.
+    /// Keep the connection.
     Alive,
     /// Send a ping.
     Ping,
-    /// Close it.
+    /// Close the connection.
     Dead,
 }
 
@@ -275,7 +274,7 @@ pub(crate) type CallHandler =
 /// The server side: handles calls until the connection closes.
 pub(crate) async fn serve_calls(connection: Connection, handler: CallHandler) {
     let Connection { mut reader, writer } = connection;
-    // Large enough for all responses, since each one holds permits.
+    // Each response holds at least `CALL_BYTES_MIN` permits, which bounds their number.
     let (responses, receiver) = mpsc::channel((CALL_BYTES_MAX / CALL_BYTES_MIN) as usize);
     let mut writing = tokio::spawn(write_responses(writer, receiver));
     let permits = Arc::new(Semaphore::new(CALL_BYTES_MAX as usize));
@@ -314,7 +313,7 @@ pub(crate) async fn serve_calls(connection: Connection, handler: CallHandler) {
         };
         tokio::spawn(async move {
             let result = work.await;
-            // The permit travels with the response, so that unread responses hold it.
+            // Hold the permit until the response is written, as backpressure on a client that does not read.
             let response = peer::CallResponse { id: request.id, result: Some(result) };
             let _ = responses.send((response, Some(permit))).await;
         });
@@ -337,7 +336,7 @@ async fn write_responses(
     while let Some((response, permit)) = responses.recv().await {
         writer.put(&response);
         permits.push(permit);
-        while writer.buffered() < WRITE_BYTES
+        while writer.buffered() < WRITE_BATCH_BYTES
             && let Ok((response, permit)) = responses.try_recv()
         {
             writer.put(&response);

@@ -7,14 +7,14 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::FutureExt;
-use metastore_proto::peer;
+use metastore_proto::{MemberId, peer};
 use tokio::sync::oneshot;
 
 use super::append::serve_appends;
 use super::control::{self, ControlService, method};
 use super::dialer::{Connection, Dialer};
-use super::frame::{FrameWriter, PROTOCOL, split};
-use super::leader_loss::LeaderLoss;
+use super::frame::{FrameWriter, PROTOCOL_VERSION, split};
+use super::leader_loss::LeaderLossDetector;
 use super::rpc::{CallHandler, serve_calls};
 use super::snapshot::SnapshotService;
 use super::{Listener, Negotiation};
@@ -31,7 +31,6 @@ const NEGOTIATIONS_MAX: usize = 1024;
 /// Delay after a failed accept, most likely due to file descriptor exhaustion.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Serves other members.
 pub(crate) struct PeerServer {
     pub(crate) dialer: Arc<Dialer>,
     pub(crate) invariants: Arc<Invariants>,
@@ -40,7 +39,7 @@ pub(crate) struct PeerServer {
     pub(crate) contact: Arc<Contact>,
     pub(crate) control: Arc<ControlService>,
     pub(crate) snapshots: SnapshotService,
-    pub(crate) leader_loss: LeaderLoss,
+    pub(crate) leader_loss: LeaderLossDetector,
 }
 
 impl PeerServer {
@@ -79,11 +78,10 @@ impl PeerServer {
     /// Detects the protocol and performs the handshake.
     async fn negotiate(&self, negotiation: Negotiation) -> Option<IdentifiedConnection> {
         let negotiated = tokio::time::timeout(NEGOTIATION_TIMEOUT, negotiation).await;
-        self.identify(negotiated.ok()?.ok()??).await
+        self.handshake(negotiated.ok()?.ok()??).await
     }
 
-    /// The handshake.
-    async fn identify(&self, stream: BoxedStream) -> Option<IdentifiedConnection> {
+    async fn handshake(&self, stream: BoxedStream) -> Option<IdentifiedConnection> {
         // Traffic is attributed to the sender only after the `Hello`.
         let (mut reader, mut writer) = split(stream, Arc::default());
         let hello = reader.hello(NEGOTIATION_TIMEOUT).await.ok()?;
@@ -117,7 +115,7 @@ impl PeerServer {
         writer.put(&peer::Welcome {
             rejection: rejection.into(),
             reason,
-            protocol: PROTOCOL,
+            protocol: PROTOCOL_VERSION,
             cluster_id: self.dialer.identity.cluster_id,
             member: self.dialer.identity.member_id,
         });
@@ -129,16 +127,16 @@ impl PeerServer {
         Some(())
     }
 
-    /// Validates a `Hello`. Unknown senders are accepted, because this member's directory may be out of date.
+    /// Validates a `Hello`. Unknown senders are accepted, because the local member list may be out of date.
     fn validate_hello(&self, hello: &peer::Hello) -> (peer::Rejection, String) {
         let identity = self.dialer.identity;
-        if hello.protocol != PROTOCOL {
-            let reason = format!("this member speaks protocol {PROTOCOL}");
+        if hello.protocol != PROTOCOL_VERSION {
+            let reason = format!("this member speaks protocol {PROTOCOL_VERSION}");
             (peer::Rejection::Protocol, reason)
         } else if hello.cluster_id != identity.cluster_id {
             let reason = format!("this is cluster {:x}", identity.cluster_id);
             (peer::Rejection::Cluster, reason)
-        } else if self.dialer.directory.is_removed(hello.sender) {
+        } else if self.dialer.resolver.is_removed(MemberId(hello.sender)) {
             let reason = format!("member {:x} was removed", hello.sender);
             (peer::Rejection::Removed, reason)
         } else if hello.target != identity.member_id {
@@ -153,7 +151,7 @@ impl PeerServer {
 
     async fn serve(self: Arc<Self>, identified: IdentifiedConnection) {
         let IdentifiedConnection { mut connection, sender, mut channel } = identified;
-        // A standby connection names its channel when it is needed.
+        // A standby connection idles here until a second `Hello` assigns its channel.
         if channel == peer::Channel::Unspecified
             && let Ok(Some(hello)) = connection.reader.next::<peer::Hello>().await
             && self.respond_to_hello(&hello, &mut connection.writer).await.is_some()
@@ -182,7 +180,7 @@ impl PeerServer {
             let server = server.clone();
             async move {
                 // The sender may have been removed since it connected.
-                if server.dialer.directory.is_removed(sender) {
+                if server.dialer.resolver.is_removed(MemberId(sender)) {
                     return peer::call_response::Result::Removed(true);
                 }
                 to_call_result(match method {
@@ -199,12 +197,12 @@ impl PeerServer {
 
     fn application_handler(self: &Arc<Self>, sender: u64) -> CallHandler {
         let handler = self.dialer.handler.clone();
-        let directory = self.dialer.directory.clone();
+        let resolver = self.dialer.resolver.clone();
         Arc::new(move |method, body| {
-            if directory.is_removed(sender) {
+            if resolver.is_removed(MemberId(sender)) {
                 return futures::future::ready(peer::call_response::Result::Removed(true)).boxed();
             }
-            handler.call(sender, method, body).map(to_call_result).boxed()
+            handler.call(MemberId(sender), method, body).map(to_call_result).boxed()
         })
     }
 }
@@ -220,7 +218,7 @@ async fn evict_negotiations(
             return;
         }
         negotiations.drain(..negotiations.len().div_ceil(2));
-        // Lets them close their connections.
+        // Let the evicted tasks close their connections.
         tokio::task::yield_now().await;
     }
 }
@@ -232,7 +230,6 @@ fn to_call_result(result: Result<bytes::Bytes, impl ToString>) -> peer::call_res
     }
 }
 
-/// A connection from an identified peer.
 struct IdentifiedConnection {
     connection: Connection,
     sender: u64,

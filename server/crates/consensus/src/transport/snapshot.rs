@@ -1,6 +1,6 @@
 //! Snapshot transfer: streams the files of one directory in chunks.
 //!
-//! A transfer may take any time but must not stall. The receiver sends keepalives while it writes and installs.
+//! A transfer has only a progress timeout. The receiver sends keepalives while it writes and installs.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -162,11 +162,11 @@ fn list_files(directory: &Path) -> io::Result<Vec<(String, u64)>> {
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
         let name = entry.file_name().into_string().map_err(|name| {
-            io::Error::new(io::ErrorKind::InvalidData, format!("file name {name:?}"))
+            io::Error::new(io::ErrorKind::InvalidData, format!("non-UTF-8 file name {name:?}"))
         })?;
         let metadata = entry.metadata()?;
         if !metadata.is_file() {
-            return Err(io::Error::other(format!("{name} is not a plain file")));
+            return Err(io::Error::other(format!("{name} is not a regular file")));
         }
         files.push((name, metadata.len()));
     }
@@ -174,7 +174,6 @@ fn list_files(directory: &Path) -> io::Result<Vec<(String, u64)>> {
     Ok(files)
 }
 
-/// Receives snapshots.
 pub(crate) struct SnapshotService {
     pub(crate) raft: RaftNode,
     pub(crate) state_machine: Arc<dyn StateMachine>,
@@ -183,15 +182,14 @@ pub(crate) struct SnapshotService {
     pub(crate) progress_timeout: Duration,
     /// Held while a snapshot is received.
     pub(crate) receiving: Mutex<()>,
-    /// Cancels the transfer in progress. A new transfer implies that the old sender failed, long before a timeout
-    /// would.
+    /// Cancels the transfer in progress when a new one arrives, which implies that the old sender has failed.
     pub(crate) next_transfer: Notify,
 }
 
 /// A directory that is removed on drop, unless it has been moved away.
-struct Incoming(PathBuf);
+struct IncomingDirectory(PathBuf);
 
-impl Drop for Incoming {
+impl Drop for IncomingDirectory {
     fn drop(&mut self) {
         if let Err(error) = fs::remove_dir_all(&self.0)
             && error.kind() != io::ErrorKind::NotFound
@@ -233,7 +231,7 @@ impl SnapshotService {
                 peer::snapshot_response::Result::Failed(error.to_string())
             }
         };
-        // The sender may be gone.
+        // The sender may have disconnected.
         let _ = respond(&mut connection, result).await;
     }
 
@@ -268,7 +266,7 @@ impl SnapshotService {
             tokio::select! {
                 installed = &mut installing => return installed,
                 () = tokio::time::sleep(KEEPALIVE_INTERVAL) => {
-                    // Keep installing even if the sender is gone.
+                    // Keep installing even if the sender has disconnected.
                     let _ = respond(connection, peer::snapshot_response::Result::Working(true)).await;
                 }
             }
@@ -279,7 +277,7 @@ impl SnapshotService {
     async fn receive_snapshot(
         &self,
         connection: &mut Connection,
-    ) -> io::Result<(RaftVote, SnapshotOf<TypeConfig, SnapshotFiles>, Incoming)> {
+    ) -> io::Result<(RaftVote, SnapshotOf<TypeConfig, SnapshotFiles>, IncomingDirectory)> {
         let first: peer::SnapshotFrame = connection.reader.expect(self.progress_timeout).await?;
         let Some(peer::snapshot_frame::Frame::Start(start)) = first.frame else {
             return Err(io::Error::other("missing SnapshotStart frame"));
@@ -301,7 +299,7 @@ impl SnapshotService {
         let directory =
             run_blocking(move || state_machine.incoming_directory().map_err(io::Error::other))
                 .await?;
-        let incoming = Incoming(directory.clone());
+        let incoming = IncomingDirectory(directory.clone());
         self.receive_files(connection, &directory, start.files).await?;
         self.counters.snapshots_received.fetch_add(1, Ordering::Relaxed);
         let snapshot = Snapshot {
@@ -338,13 +336,13 @@ impl SnapshotService {
                 remaining -= data.len() as u64;
                 checksum = crc32c::crc32c_append(checksum, &data);
                 unsynced += data.len();
-                let is_due = unsynced >= SYNC_BYTES;
-                if is_due {
+                let needs_sync = unsynced >= SYNC_BYTES;
+                if needs_sync {
                     unsynced = 0;
                 }
                 file = run_blocking(move || {
                     file.write_all(&data)?;
-                    if is_due {
+                    if needs_sync {
                         file.sync_data()?;
                     }
                     Ok(file)
@@ -352,7 +350,7 @@ impl SnapshotService {
                 .await?;
             }
             run_blocking(move || file.sync_all()).await?;
-            // The sender may have sent everything and be waiting. If it is gone, the next read will fail.
+            // Send a keepalive, since the sender may already be waiting. If it disconnected, the next read fails.
             let _ = respond(connection, peer::snapshot_response::Result::Working(true)).await;
             checksums.push(checksum);
         }
@@ -389,7 +387,7 @@ async fn respond(
 /// Checks that a name received from the network is a single path component, to prevent path traversal.
 ///
 /// # Errors
-/// `InvalidData` if it is not.
+/// `InvalidData` if it is not. Reject the snapshot.
 pub fn validate_file_name(name: &str) -> io::Result<&Path> {
     let path = Path::new(name);
     let mut components = path.components();

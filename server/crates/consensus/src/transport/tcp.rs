@@ -11,17 +11,17 @@ use super::{Connector, Listener, Negotiation, negotiate};
 use crate::options::SNAPSHOT_PROGRESS_TIMEOUT_DEFAULT;
 use crate::peers::{BoxedStream, PeerAddress, PeerHandler};
 
-/// `TCP_USER_TIMEOUT`. Without it, connections to a vanished host would linger for 15 minutes. It also covers time
+/// `TCP_USER_TIMEOUT`. Without it, connections to a dead host would linger for 15 minutes. It also covers time
 /// when the receiver is not reading, so it must be at least the snapshot progress timeout.
 const USER_TIMEOUT: Duration = SNAPSHOT_PROGRESS_TIMEOUT_DEFAULT;
 
-/// TCP keepalive interval. The probes keep standby connections in firewall tables, and detect rebooted hosts.
+/// TCP keepalive interval. The probes keep standby connections in conntrack tables, and detect rebooted hosts.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Sets the socket options of a peer connection.
 ///
 /// # Errors
-/// An I/O error if `setsockopt` fails.
+/// An I/O error if `setsockopt` fails. Drop the connection.
 pub fn prepare(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let socket = socket2::SockRef::from(stream);

@@ -1,11 +1,11 @@
-//! Backpressure from slow disks, busy peers and full queues delays work, without stopping a member or losing a
-//! response.
+//! Slow disks, busy peers and full queues must only delay work, not stop a member or lose a response.
 
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use metastore_consensus::{ConsensusOptions, ProposeError, form_cluster};
+use metastore_consensus::{ConsensusOptions, ProposeError, bootstrap_cluster};
+use metastore_proto::MemberId;
 use metastore_raft_log::{Disk, DiskFile, DiskLock, LogIdentity, LogOptions, RaftLog, RealDisk};
 use parking_lot::{Condvar, Mutex};
 
@@ -14,7 +14,7 @@ use super::cluster::{
     with_timeout,
 };
 
-/// The log's fatal queue limit.
+/// The size limit of the log's write queue. Exceeding it is fatal.
 const QUEUE_BYTES_MAX: usize = 6 << 20;
 /// The backpressure limit.
 const IN_FLIGHT_BYTES_MAX: usize = 512 << 10;
@@ -118,7 +118,7 @@ async fn cluster() -> (Cluster, Vec<BlockableDisk>) {
         let identity = LogIdentity { cluster_id: CLUSTER, member_id: member };
         let log_disk = Arc::new(disk.clone());
         let log = RaftLog::open(log_disk, &directory.join("log"), identity, log_options).unwrap();
-        form_cluster(&log, member, [1, 2, 3].into()).unwrap();
+        bootstrap_cluster(&log, MemberId(member), [1, 2, 3].map(MemberId).into()).unwrap();
         let network = &cluster.network;
         let started = start_member_with(&options, member, &directory, network, log).unwrap();
         cluster.members.insert(member, started);
@@ -151,7 +151,7 @@ async fn a_leader_whose_disk_hangs_is_replaced() {
     // The followers form a quorum, so writes continue until the leader's disk queue is full.
     let waiting = propose_all(&cluster, leader);
     let next = eventually("another member leads", || {
-        let next = cluster.consensus(leader % 3 + 1).leader()?;
+        let next = cluster.consensus(leader % 3 + 1).leader()?.0;
         (next != leader).then_some(next)
     })
     .await;
@@ -162,8 +162,8 @@ async fn a_leader_whose_disk_hangs_is_replaced() {
     disks[leader as usize - 1].set_blocked(false);
     for proposal in waiting {
         let result = with_timeout("the former leader responds", proposal).await;
-        let is_fine = !matches!(result.unwrap(), Err(ProposeError::Stopped));
-        assert!(is_fine, "the member has stopped");
+        let is_running = !matches!(result.unwrap(), Err(ProposeError::Stopped));
+        assert!(is_running, "the member has stopped");
     }
     cluster.converge().await;
     assert_eq!(*cluster.member(leader).handler_calls.fatal.lock(), None);
@@ -190,7 +190,7 @@ async fn calls_above_the_concurrency_limit_are_queued() {
     let bodies: Vec<[u8; 4]> = (0..5000_u32).map(u32::to_be_bytes).collect();
     let responses = bodies.iter().map(|body| {
         let body = bytes::Bytes::copy_from_slice(body);
-        cluster.consensus(1).call_peer(2, SLOW, body, TIMEOUT)
+        cluster.consensus(1).call_peer(MemberId(2), SLOW, body, TIMEOUT)
     });
     let responses = with_timeout("all calls", futures::future::join_all(responses)).await;
     for (body, response) in bodies.iter().zip(responses) {
@@ -199,7 +199,7 @@ async fn calls_above_the_concurrency_limit_are_queued() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn excess_readers_join_the_next_round() {
+async fn excess_reads_join_the_next_read_index_round() {
     let cluster = Cluster::of(3, test_options()).await;
     let leader = cluster.leader().await;
     cluster.propose("before").await;

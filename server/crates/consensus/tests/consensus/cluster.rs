@@ -13,21 +13,22 @@ use metastore_consensus::state_machine::LogPosition;
 use metastore_consensus::testing::SharedTcpListener;
 use metastore_consensus::{
     BoxedStream, ChangeError, Consensus, ConsensusOptions, EntryLog, HandlerError, Listener,
-    MembershipChange, PeerAddress, PeerDirectory, PeerHandler, ProposeError, ReadIndexError,
-    StartError, form_cluster,
+    MembershipChange, PeerAddress, PeerHandler, PeerResolver, ProposeError, ReadIndexError,
+    StartError, bootstrap_cluster,
 };
+use metastore_proto::MemberId;
 use metastore_raft_log::{LogIdentity, LogOptions, RaftLog, RealDisk};
 use parking_lot::Mutex;
 use tokio::io::AsyncReadExt;
 use tokio::time::Instant;
 
-use super::network::{CuttableConnector, Network};
+use super::network::{Network, PartitionableConnector};
 use super::toy::Toy;
 
 pub const CLUSTER: u64 = 0xc1;
 /// The timeout for any wait. Generous, because many tests share few cores.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
-const POLL: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Method of [`PeerHandler::call`]: propose the body and return the index.
 pub const FORWARD: u32 = 1;
@@ -43,7 +44,7 @@ const SLOW_DELAY: Duration = Duration::from_secs(3);
 /// Polls `probe` until it returns a value. Panics with `reason` on timeout.
 pub async fn eventually<T>(reason: &str, probe: impl FnMut() -> Option<T>) -> T {
     let probed = eventually_or_none(probe).await;
-    probed.unwrap_or_else(|| panic!("still waiting: {reason}"))
+    probed.unwrap_or_else(|| panic!("timed out waiting for: {reason}"))
 }
 
 async fn eventually_or_none<T>(mut probe: impl FnMut() -> Option<T>) -> Option<T> {
@@ -53,7 +54,7 @@ async fn eventually_or_none<T>(mut probe: impl FnMut() -> Option<T>) -> Option<T
         if probed.is_some() || Instant::now() >= deadline {
             return probed;
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -61,7 +62,7 @@ async fn eventually_or_none<T>(mut probe: impl FnMut() -> Option<T>) -> Option<T
 pub async fn with_timeout<T>(reason: &str, future: impl Future<Output = T>) -> T {
     match tokio::time::timeout(TIMEOUT, future).await {
         Ok(value) => value,
-        Err(_) => panic!("still waiting: {reason}"),
+        Err(_) => panic!("timed out waiting for: {reason}"),
     }
 }
 
@@ -77,7 +78,7 @@ pub struct HandlerCalls {
 impl PeerHandler for HandlerCalls {
     fn call(
         &self,
-        _from: u64,
+        _from: MemberId,
         method: u32,
         body: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, HandlerError>> {
@@ -124,26 +125,21 @@ impl PeerHandler for HandlerCalls {
     }
 }
 
-pub struct Directory {
+pub struct Resolver {
     pub network: Arc<Network>,
     pub toy: Arc<Toy>,
 }
 
-impl PeerDirectory for Directory {
-    fn addresses(&self, member: u64) -> Vec<PeerAddress> {
-        self.network.address(member).into_iter().collect()
+impl PeerResolver for Resolver {
+    fn addresses(&self, member: MemberId) -> Vec<PeerAddress> {
+        self.network.address(member.0).into_iter().collect()
     }
 
-    fn is_removed(&self, member: u64) -> bool {
-        self.toy.is_removed(member)
-    }
-
-    fn is_member(&self, member: u64) -> bool {
-        !self.toy.is_removed(member)
+    fn is_removed(&self, member: MemberId) -> bool {
+        self.toy.is_removed(member.0)
     }
 }
 
-/// A running member.
 pub struct Member {
     pub consensus: Consensus,
     pub toy: Arc<Toy>,
@@ -163,7 +159,7 @@ pub fn test_options() -> ConsensusOptions {
     ConsensusOptions {
         heartbeat_interval: Duration::from_millis(100),
         election_timeout: Duration::from_millis(1000),
-        ..ConsensusOptions::new(CLUSTER, 0)
+        ..ConsensusOptions::new(CLUSTER, MemberId(0))
     }
 }
 
@@ -173,7 +169,6 @@ pub fn stable_options() -> ConsensusOptions {
 }
 
 impl Cluster {
-    /// Creates an empty cluster.
     pub fn new(options: ConsensusOptions) -> Self {
         Self {
             directory: tempfile::tempdir().unwrap(),
@@ -208,7 +203,7 @@ impl Cluster {
     }
 
     pub async fn stop(&mut self, member: u64) {
-        let stopped = self.members.remove(&member).expect("it runs");
+        let stopped = self.members.remove(&member).expect("the member is running");
         with_timeout("a member stops", stopped.consensus.shutdown()).await;
         stopped.toy.stop();
         assert_eq!(*stopped.handler_calls.fatal.lock(), None);
@@ -226,19 +221,19 @@ impl Cluster {
         &self.members[&member].consensus
     }
 
-    /// Waits until all reachable members agree on a leader.
+    /// Waits until all running members agree on a leader.
     pub async fn leader(&self) -> u64 {
         self.leader_among(self.members.keys().copied().collect()).await
     }
 
     pub async fn leader_among(&self, members: Vec<u64>) -> u64 {
         let agreed = eventually_or_none(|| {
-            let mut named = members.iter().map(|member| self.consensus(*member).leader());
-            let leader = named.next()??;
-            let agreed = named.all(|other| other == Some(leader));
+            let mut reported = members.iter().map(|member| self.consensus(*member).leader());
+            let leader = reported.next()??;
+            let agreed = reported.all(|other| other == Some(leader));
             // Followers keep reporting a stopped leader for a while.
-            let is_leader = self.members.get(&leader)?.consensus.is_leader();
-            (agreed && is_leader).then_some(leader)
+            let is_leader = self.members.get(&leader.0)?.consensus.is_leader();
+            (agreed && is_leader).then_some(leader.0)
         })
         .await;
         agreed.unwrap_or_else(|| panic!("no agreement on a leader: {}", self.describe()))
@@ -271,7 +266,7 @@ impl Cluster {
                 }
             }
             assert!(Instant::now() < deadline, "no member accepts a proposal");
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -287,7 +282,7 @@ impl Cluster {
 
     /// Waits until all members have applied the same commands.
     pub async fn converge(&self) {
-        eventually("the members have applied the same", || {
+        eventually("the members have applied the same commands", || {
             let mut all = self.members.values().map(|member| member.toy.commands());
             let first = all.next()?;
             let applied: BTreeSet<u64> =
@@ -312,7 +307,7 @@ impl Cluster {
         let changed = async {
             loop {
                 match consensus.change_membership(change, command.clone()).await {
-                    Err(ChangeError::InProgress) => tokio::time::sleep(POLL).await,
+                    Err(ChangeError::InProgress) => tokio::time::sleep(POLL_INTERVAL).await,
                     result => return result,
                 }
             }
@@ -333,7 +328,7 @@ impl Cluster {
                 Err(ReadIndexError::Stopped) => panic!("the member has stopped"),
                 Err(_) => assert!(Instant::now() < deadline, "no read index"),
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -347,7 +342,7 @@ pub fn open_log(directory: &Path, member: u64) -> RaftLog {
 /// Bootstraps the log of a founding member.
 pub fn new_log(directory: &Path, member: u64, voters: BTreeSet<u64>) -> RaftLog {
     let log = open_log(directory, member);
-    form_cluster(&log, member, voters).unwrap();
+    bootstrap_cluster(&log, MemberId(member), voters.into_iter().map(MemberId).collect()).unwrap();
     log
 }
 
@@ -368,7 +363,7 @@ pub fn start_member_with(
     network: &Arc<Network>,
     log: impl EntryLog,
 ) -> Result<Member, StartError> {
-    let options = ConsensusOptions { member_id: member, ..options.clone() };
+    let options = ConsensusOptions { member_id: MemberId(member), ..options.clone() };
     let toy = Arc::new(Toy::open(&directory.join("toy")));
     let handler_calls = Arc::new(HandlerCalls::default());
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -385,8 +380,8 @@ pub fn start_member_with(
         options,
         log,
         toy.clone(),
-        Arc::new(Directory { network: network.clone(), toy: toy.clone() }),
-        Arc::new(CuttableConnector { network: network.clone(), member }),
+        Arc::new(Resolver { network: network.clone(), toy: toy.clone() }),
+        Arc::new(PartitionableConnector { network: network.clone(), member }),
         move || {
             listener.set_nonblocking(true)?;
             Ok(vec![Box::new(SharedTcpListener {

@@ -18,8 +18,7 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use super::cluster::{HandlerCalls, open_log};
 use super::toy::Toy;
 
-/// The suite starts some logs at index 1 or above, which openraft itself never does. It then reads from index 0 and
-/// accepts whatever follows.
+/// A log that may start at any index. The suite, unlike openraft itself, starts logs above 0 and then reads from 0.
 struct ArbitraryStartLog(RaftLog);
 
 impl EntryLog for ArbitraryStartLog {
@@ -83,7 +82,7 @@ impl StoreBuilder<TypeConfig, LogAdapter, StateMachineAdapter, tempfile::TempDir
 }
 
 #[test]
-fn the_log_and_the_state_machine_adapter_pass_openrafts_suite() {
+fn adapters_pass_the_openraft_storage_suite() {
     tokio::runtime::Runtime::new().unwrap().block_on(Suite::test_all(Builder)).unwrap();
 }
 

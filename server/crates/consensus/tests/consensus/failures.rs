@@ -10,6 +10,7 @@ use metastore_consensus::{
     ConsensusOptions, EntryLog, MembershipChange, PEER_MAGIC, PeerAddress, PeerError,
     ReadIndexError, TransferError,
 };
+use metastore_proto::MemberId;
 use metastore_raft_log::{Completion, LogEntry, LogPosition, LogState, RaftLog};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
@@ -70,12 +71,12 @@ async fn a_dead_follower_is_retried_with_backoff() {
     let follower = leader % 3 + 1;
     cluster.stop(follower).await;
     let attempts = |cluster: &Cluster| {
-        let peer = cluster.consensus(leader).counters().peers[&follower].clone();
+        let peer = cluster.consensus(leader).counters().peers[&MemberId(follower)].clone();
         peer.append_streams + peer.connect_failures
     };
     // Skip the first attempts, which have a short backoff.
     let before = attempts(&cluster);
-    eventually("the leader notices", || (attempts(&cluster) > before + 5).then_some(())).await;
+    eventually("several retries", || (attempts(&cluster) > before + 5).then_some(())).await;
     let (before, started) = (attempts(&cluster), Instant::now());
     while started.elapsed() < Duration::from_secs(2) {
         cluster.propose("meanwhile").await;
@@ -98,7 +99,8 @@ async fn an_isolated_leader_reports_no_leader_and_rejoins_as_a_follower() {
         (status.leader.is_none() && !status.is_leader).then_some(())
     })
     .await;
-    let read = with_timeout("a read on it fails", cluster.consensus(leader).read_index()).await;
+    let read =
+        with_timeout("a read on the old leader", cluster.consensus(leader).read_index()).await;
     assert!(
         matches!(
             read,
@@ -118,7 +120,7 @@ async fn an_isolated_leader_reports_no_leader_and_rejoins_as_a_follower() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_isolated_follower_reports_no_leader_and_disturbs_nobody() {
+async fn an_isolated_follower_reports_no_leader_and_does_not_disrupt_the_cluster() {
     let cluster = Cluster::of(3, test_options()).await;
     let leader = cluster.leader().await;
     let follower = leader % 3 + 1;
@@ -129,10 +131,10 @@ async fn an_isolated_follower_reports_no_leader_and_disturbs_nobody() {
     })
     .await;
     assert_eq!(
-        with_timeout("a read on it", cluster.consensus(follower).read_index()).await,
+        with_timeout("a follower read", cluster.consensus(follower).read_index()).await,
         Err(ReadIndexError::NoLeader)
     );
-    // Long enough for some campaigns.
+    // Long enough for the follower to attempt an election.
     let started = Instant::now();
     while started.elapsed() < Duration::from_secs(2) {
         cluster.consensus(leader).propose(Bytes::from_static(b"meanwhile")).await.unwrap();
@@ -143,23 +145,23 @@ async fn an_isolated_follower_reports_no_leader_and_disturbs_nobody() {
     assert_eq!(cluster.leader().await, leader);
     assert_eq!(cluster.consensus(follower).term(), term, "pre-vote keeps the term");
     // Heartbeats resume on a new connection, because the old one is a black hole.
-    eventually("the leader hears the follower's heartbeats", || {
+    eventually("the follower acknowledges heartbeats", || {
         let progress = cluster.consensus(leader).progress();
-        let peer = progress.iter().find(|peer| peer.id == follower)?;
+        let peer = progress.iter().find(|peer| peer.id.0 == follower)?;
         (peer.active_for? > 2 * test_options().election_timeout).then_some(())
     })
     .await;
-    eventually("the follower hears the leader's", || {
-        (cluster.consensus(follower).leader() == Some(leader)).then_some(())
+    eventually("the follower receives heartbeats", || {
+        (cluster.consensus(follower).leader() == Some(MemberId(leader))).then_some(())
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_call_over_a_dead_connection_fails_soon_and_the_next_one_works() {
+async fn a_dead_connection_is_detected_and_replaced() {
     let cluster = Cluster::of(3, test_options()).await;
     let caller = cluster.consensus(1);
-    let call = || caller.call_peer(2, ECHO, Bytes::from_static(b"hello"), TIMEOUT);
+    let call = || caller.call_peer(MemberId(2), ECHO, Bytes::from_static(b"hello"), TIMEOUT);
     assert_eq!(call().await.unwrap(), "hello");
     cluster.network.isolate(2);
     let started = Instant::now();
@@ -181,13 +183,13 @@ async fn leadership_is_not_transferred_to_an_unresponsive_member() {
     cluster.network.isolate(target);
     eventually("the leader loses contact with the target", || {
         let progress = cluster.consensus(leader).progress();
-        let target = progress.iter().find(|peer| peer.id == target)?;
+        let target = progress.iter().find(|peer| peer.id.0 == target)?;
         target.last_contact.is_none_or(|age| age > test_options().election_timeout).then_some(())
     })
     .await;
     assert_eq!(
-        cluster.consensus(leader).transfer_leader(target, TIMEOUT).await,
-        Err(TransferError::Unreachable(target))
+        cluster.consensus(leader).transfer_leader(MemberId(target), TIMEOUT).await,
+        Err(TransferError::Unreachable(MemberId(target)))
     );
     cluster.propose("still").await;
 }
@@ -200,7 +202,7 @@ async fn a_failed_transfer_does_not_stop_writes() {
     // The target still looks healthy when the transfer starts.
     cluster.network.isolate(target);
     let timeout = Duration::from_millis(400);
-    let result = cluster.consensus(leader).transfer_leader(target, timeout).await;
+    let result = cluster.consensus(leader).transfer_leader(MemberId(target), timeout).await;
     assert!(
         matches!(result, Err(TransferError::TimedOut(_) | TransferError::Unreachable(_))),
         "{result:?}"
@@ -211,7 +213,7 @@ async fn a_failed_transfer_does_not_stop_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_wiped_follower_catches_up_only_when_a_quorum_without_it_confirms_the_leader() {
+async fn recovery_of_a_wiped_follower_requires_a_quorum_of_the_others() {
     let mut cluster = Cluster::of(3, test_options()).await;
     let leader = cluster.leader().await;
     let follower = leader % 3 + 1;
@@ -236,25 +238,25 @@ async fn a_wiped_follower_catches_up_only_when_a_quorum_without_it_confirms_the_
 struct FailingLog {
     log: RaftLog,
     failed: Arc<AtomicBool>,
-    /// Disk reads block on this lock, holding a reference to it meanwhile.
-    files: Arc<tokio::sync::Mutex<()>>,
+    /// Disk reads block on this lock. The `Arc`'s reference count shows whether a read is blocked.
+    read_lock: Arc<tokio::sync::Mutex<()>>,
     /// The method that panics.
     panics_in: Arc<parking_lot::Mutex<&'static str>>,
 }
 
 impl FailingLog {
-    fn enter(&self, method: &str) {
+    fn maybe_panic(&self, method: &str) {
         assert_ne!(*self.panics_in.lock(), method, "injected panic");
     }
 }
 
 impl EntryLog for FailingLog {
     fn write_hints(&self) {
-        self.enter("write_hints");
+        self.maybe_panic("write_hints");
     }
 
     fn append(&self, entries: Vec<LogEntry>, done: Completion) {
-        self.enter("append");
+        self.maybe_panic("append");
         if self.failed.load(Ordering::Relaxed) {
             done(Err(io::Error::other("the disk is gone")));
         } else {
@@ -283,9 +285,9 @@ impl EntryLog for FailingLog {
     }
 
     fn read(&self, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<LogEntry>> {
-        self.enter("read");
+        self.maybe_panic("read");
         if self.log.is_only_on_disk(from) {
-            drop(futures::executor::block_on(self.files.clone().lock_owned()));
+            drop(futures::executor::block_on(self.read_lock.clone().lock_owned()));
         }
         EntryLog::read(&self.log, from, to, max_bytes)
     }
@@ -299,16 +301,16 @@ impl EntryLog for FailingLog {
     }
 }
 
-/// These methods are called by the core, the apply task and the heartbeat timer, respectively.
+/// openraft's core calls `append`, the apply task `read`, and the heartbeat timer `write_hints`.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_panic_in_a_task_of_consensus_is_fatal() {
+async fn a_panic_in_a_consensus_task_is_fatal() {
     for method in ["append", "read", "write_hints"] {
         let mut cluster = Cluster::new(test_options());
         let directory = cluster.directory.path().join("1");
         let log = FailingLog {
             log: new_log(&directory.join("log"), 1, [1].into()),
             failed: Arc::default(),
-            files: Arc::default(),
+            read_lock: Arc::default(),
             panics_in: Arc::default(),
         };
         let panics_in = log.panics_in.clone();
@@ -331,7 +333,7 @@ async fn a_failing_log_is_fatal_and_acknowledges_nothing() {
     let log = FailingLog {
         log: new_log(&directory.join("log"), 1, [1].into()),
         failed: failed.clone(),
-        files: Arc::default(),
+        read_lock: Arc::default(),
         panics_in: Arc::default(),
     };
     let network = &cluster.network;
@@ -350,15 +352,15 @@ async fn a_failing_log_is_fatal_and_acknowledges_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_works_while_its_disk_reads_old_entries() {
+async fn disk_reads_of_old_entries_do_not_block_the_leader() {
     let mut cluster = Cluster::new(test_options());
     let directory = cluster.directory.path().join("1");
-    let files = Arc::new(tokio::sync::Mutex::new(()));
+    let read_lock = Arc::new(tokio::sync::Mutex::new(()));
     let real = new_log(&directory.join("log"), 1, [1].into());
     let log = FailingLog {
         log: real.clone(),
         failed: Arc::default(),
-        files: files.clone(),
+        read_lock: read_lock.clone(),
         panics_in: Arc::default(),
     };
     let member = start_member_with(&test_options(), 1, &directory, &cluster.network, log).unwrap();
@@ -367,12 +369,12 @@ async fn a_leader_works_while_its_disk_reads_old_entries() {
     while !real.is_only_on_disk(old) {
         cluster.propose(vec![b'x'; 500_000]).await;
     }
-    let references = Arc::strong_count(&files);
-    let slow_disk = files.lock().await;
-    let learner = MembershipChange::AddLearner(2);
+    let references = Arc::strong_count(&read_lock);
+    let slow_disk = read_lock.lock().await;
+    let learner = MembershipChange::AddLearner(MemberId(2));
     cluster.change(1, learner).await.unwrap();
     cluster.start(2);
-    let reads = || (Arc::strong_count(&files) > references).then_some(());
+    let reads = || (Arc::strong_count(&read_lock) > references).then_some(());
     eventually("the leader reads for the learner", reads).await;
     cluster.propose("meanwhile").await;
     drop(slow_disk);
@@ -382,12 +384,12 @@ async fn a_leader_works_while_its_disk_reads_old_entries() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_of_another_cluster_is_rejected() {
     let cluster = Cluster::of(1, test_options()).await;
-    let elsewhere = tempfile::tempdir().unwrap();
+    let other_directory = tempfile::tempdir().unwrap();
     // A separate data directory on the same network, with member 1 configured as a peer.
     let options = ConsensusOptions { cluster_id: CLUSTER + 1, ..test_options() };
-    let log = new_log(&elsewhere.path().join("log"), 2, [1, 2].into());
+    let log = new_log(&other_directory.path().join("log"), 2, [1, 2].into());
     let network = &cluster.network;
-    let foreign = start_member_with(&options, 2, elsewhere.path(), network, log).unwrap();
+    let foreign = start_member_with(&options, 2, other_directory.path(), network, log).unwrap();
     eventually("the foreign member is rejected", || {
         (cluster.consensus(1).counters().connections_rejected > 0).then_some(())
     })
@@ -408,7 +410,7 @@ async fn a_non_peer_connection_reaches_the_handler_intact() {
         *cluster.member(1).handler_calls.foreign.lock() = None;
         let mut stream = TcpStream::connect((host.as_str(), port)).await.unwrap();
         stream.write_all(request).await.unwrap();
-        eventually("the handler reads all of it", || {
+        eventually("the handler reads the whole request", || {
             let received = cluster.member(1).handler_calls.foreign.lock().clone();
             received.filter(|received| received == request)
         })

@@ -9,7 +9,7 @@ use metastore_consensus::state_machine::{
 };
 use metastore_consensus::testing::{Invariants, invariants};
 use metastore_consensus::{EntryLog, force_single_member};
-use metastore_proto::peer;
+use metastore_proto::{MemberId, peer};
 use metastore_raft_log::{
     Completion, LogEntry, LogIdentity, LogOptions, LogPosition, RaftLog, RealDisk,
 };
@@ -44,8 +44,8 @@ fn install(member: &Invariants, position: LogPosition) {
     member.install_snapshot("unused".as_ref(), snapshot).unwrap();
 }
 
-/// Runs `act` on a member that has voted for member 1 in term 3. Its log has the entries 0 to 4 of term 2, of which 1 is
-/// applied. Returns why the member stopped, if it did.
+/// Runs `act` on a member that has voted for member 1 in term 3. Its log has entries 0 to 4 of term 2, and its applied
+/// index is 1. Returns the fatal error, if any.
 fn outcome(stored_commit: Option<u64>, act: fn(&Invariants)) -> Option<String> {
     let directory = tempfile::tempdir().unwrap();
     let identity = LogIdentity { cluster_id: CLUSTER, member_id: 1 };
@@ -66,7 +66,7 @@ fn outcome(stored_commit: Option<u64>, act: fn(&Invariants)) -> Option<String> {
     let reason = calls.fatal.lock().clone();
     assert_eq!(panicked, reason.is_some(), "{reason:?}");
     if panicked {
-        assert_eq!((member.state(), member.applied()), before, "the write has happened");
+        assert_eq!((member.state(), member.applied()), before, "the invalid write took effect");
     }
     reason
 }
@@ -107,14 +107,14 @@ fn term_vote_and_commit_index_never_regress() {
 }
 
 #[test]
-fn purged_applied_committed_and_the_end_of_the_log_stay_in_order() {
+fn purged_applied_commit_and_last_indexes_stay_ordered() {
     assert_stops("passes the applied", |member| member.purge(at(2, 2), done()));
     assert_stops("passes the committed", |member| apply(member, at(2, 4)));
     assert_stops("but the log ends at", |member| member.save_committed(at(2, 5)));
 }
 
 #[test]
-fn what_is_applied_counts_as_committed_after_a_crash_lost_the_commit_index() {
+fn applied_entries_count_as_committed_if_the_commit_index_is_lost() {
     assert_eq!(outcome(None, |member| member.truncate_after(Some(at(2, 1)), done())), None);
     assert!(outcome(None, |member| member.truncate_after(Some(at(2, 0)), done())).is_some());
 }
@@ -129,7 +129,7 @@ fn a_failed_log_is_not_reported_as_a_violation() {
 }
 
 #[test]
-fn a_former_leader_restarts_between_the_installation_of_a_snapshot_and_the_purge() {
+fn a_former_leader_restarts_between_snapshot_install_and_purge() {
     let directory = tempfile::tempdir().unwrap();
     let log = new_log(&directory.path().join("log"), 1, [1].into());
     vote(&log, 6, 2, true);
@@ -145,7 +145,7 @@ fn a_former_leader_restarts_between_the_installation_of_a_snapshot_and_the_purge
 #[test]
 fn a_change_of_leader_violates_nothing() {
     let reason = outcome(Some(3), |member| {
-        // A deposed leader, then another member wins the term in which this one voted for itself.
+        // An append from a deposed leader arrives. Then member 2 wins term 3, in which this member voted for itself.
         member.check_leader(1, [at(1, 3)]);
         member.check_leader(3, [at(2, 3), at(3, 4)]);
         vote(member, 3, 2, true);
@@ -194,7 +194,7 @@ async fn a_forced_new_cluster_violates_nothing() {
         cluster.stop(member).await;
     }
     let log = open_log(&cluster.directory.path().join("1/log"), 1);
-    force_single_member(&log, 1, Bytes::new()).unwrap();
+    force_single_member(&log, MemberId(1), Bytes::new()).unwrap();
     log.close();
     cluster.start(1);
     cluster.propose("after").await;

@@ -5,35 +5,36 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use metastore_consensus::{ChangeError, ConsensusOptions, MembershipChange, ReadIndexError};
+use metastore_proto::MemberId;
 
 use super::cluster::{Cluster, ECHO, TIMEOUT, eventually, test_options, with_timeout};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_of_one_grows_to_three_by_learners() {
+async fn a_single_member_grows_to_three_by_promoting_learners() {
     let mut cluster = Cluster::of(1, test_options()).await;
     cluster.propose_many(100).await;
     for member in [2, 3] {
         cluster.start(member);
-        cluster.change(1, MembershipChange::AddLearner(member)).await.unwrap();
+        cluster.change(1, MembershipChange::AddLearner(MemberId(member))).await.unwrap();
         let last = cluster.propose(format!("learner {member}")).await;
         eventually("the learner has caught up", || {
             let progress = cluster.consensus(1).progress();
-            let learner = progress.iter().find(|peer| peer.id == member)?;
+            let learner = progress.iter().find(|peer| peer.id.0 == member)?;
             (learner.matched? >= last).then_some(())
         })
         .await;
         eventually("the learner reports its role", || {
             let status = cluster.consensus(member).status();
-            (status.is_learner && status.leader == Some(1)).then_some(())
+            (status.is_learner && status.leader == Some(MemberId(1))).then_some(())
         })
         .await;
-        // Learners serve linearizable reads, too, as far as consensus is concerned.
+        // The consensus layer also allows linearizable reads on learners.
         assert!(!cluster.read(member).await.is_empty());
-        cluster.change(1, MembershipChange::Promote(member)).await.unwrap();
+        cluster.change(1, MembershipChange::Promote(MemberId(member))).await.unwrap();
     }
     cluster.converge().await;
     let status = cluster.consensus(1).status();
-    assert_eq!(status.voters, [1, 2, 3].into());
+    assert_eq!(status.voters, [1, 2, 3].map(MemberId).into());
     assert!(status.learners.is_empty());
     cluster.propose("with three").await;
     cluster.stop(1).await;
@@ -46,21 +47,24 @@ async fn invalid_changes_are_rejected_with_a_reason() {
     let mut cluster = Cluster::of(1, test_options()).await;
     use MembershipChange::{AddLearner, Promote, Remove};
     for (invalid, error) in [
-        (AddLearner(1), ChangeError::Exists(1)),
-        (Promote(1), ChangeError::NotLearner(1)),
-        (Promote(5), ChangeError::NotFound(5)),
-        (Remove(5), ChangeError::NotFound(5)),
-        (Remove(1), ChangeError::LastVoter),
+        (AddLearner(MemberId(1)), ChangeError::Exists(MemberId(1))),
+        (Promote(MemberId(1)), ChangeError::NotLearner(MemberId(1))),
+        (Promote(MemberId(5)), ChangeError::NotFound(MemberId(5))),
+        (Remove(MemberId(5)), ChangeError::NotFound(MemberId(5))),
+        (Remove(MemberId(1)), ChangeError::LastVoter),
     ] {
         assert_eq!(cluster.change(1, invalid).await, Err(error), "{invalid:?}");
     }
     cluster.start(2);
-    cluster.change(1, AddLearner(2)).await.unwrap();
-    eventually("the learner hears of the leader", || {
-        (cluster.consensus(2).leader() == Some(1)).then_some(())
+    cluster.change(1, AddLearner(MemberId(2))).await.unwrap();
+    eventually("the learner discovers the leader", || {
+        (cluster.consensus(2).leader() == Some(MemberId(1))).then_some(())
     })
     .await;
-    assert_eq!(cluster.change(2, Remove(1)).await, Err(ChangeError::NotLeader { leader: Some(1) }));
+    assert_eq!(
+        cluster.change(2, Remove(MemberId(1))).await,
+        Err(ChangeError::NotLeader { leader: Some(MemberId(1)) })
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -68,8 +72,11 @@ async fn a_change_without_a_quorum_times_out() {
     let options = ConsensusOptions { change_timeout: Duration::from_millis(500), ..test_options() };
     let cluster = Cluster::of(1, options).await;
     // Member 9 is not running, so the new quorum of two is unreachable.
-    cluster.change(1, MembershipChange::AddLearner(9)).await.unwrap();
-    assert_eq!(cluster.change(1, MembershipChange::Promote(9)).await, Err(ChangeError::TimedOut));
+    cluster.change(1, MembershipChange::AddLearner(MemberId(9))).await.unwrap();
+    assert_eq!(
+        cluster.change(1, MembershipChange::Promote(MemberId(9))).await,
+        Err(ChangeError::TimedOut)
+    );
     // The single-member read fast path must be disabled now.
     let read = with_timeout("a read", cluster.consensus(1).read_index()).await;
     assert!(matches!(read, Err(ReadIndexError::TimedOut | ReadIndexError::NoLeader)), "{read:?}");
@@ -80,7 +87,7 @@ async fn a_removed_voter_is_notified() {
     let cluster = Cluster::of(3, test_options()).await;
     let leader = cluster.leader().await;
     let removed = leader % 3 + 1;
-    cluster.change(leader, MembershipChange::Remove(removed)).await.unwrap();
+    cluster.change(leader, MembershipChange::Remove(MemberId(removed))).await.unwrap();
     eventually("the removed member is notified", || {
         (*cluster.member(removed).handler_calls.removed.lock()).then_some(())
     })
@@ -94,9 +101,10 @@ async fn a_removed_member_is_notified_on_an_existing_connection() {
     let cluster = Cluster::of(3, test_options()).await;
     let leader = cluster.leader().await;
     let removed = leader % 3 + 1;
-    let call = || cluster.consensus(removed).call_peer(leader, ECHO, Bytes::new(), TIMEOUT);
+    let call =
+        || cluster.consensus(removed).call_peer(MemberId(leader), ECHO, Bytes::new(), TIMEOUT);
     call().await.unwrap();
-    cluster.change(leader, MembershipChange::Remove(removed)).await.unwrap();
+    cluster.change(leader, MembershipChange::Remove(MemberId(removed))).await.unwrap();
     call().await.unwrap_err();
     assert!(*cluster.member(removed).handler_calls.removed.lock());
 }
@@ -105,12 +113,12 @@ async fn a_removed_member_is_notified_on_an_existing_connection() {
 async fn a_removed_learner_is_notified() {
     let mut cluster = Cluster::of(1, test_options()).await;
     cluster.start(2);
-    cluster.change(1, MembershipChange::AddLearner(2)).await.unwrap();
-    eventually("the learner hears of the leader", || {
-        (cluster.consensus(2).leader() == Some(1)).then_some(())
+    cluster.change(1, MembershipChange::AddLearner(MemberId(2))).await.unwrap();
+    eventually("the learner discovers the leader", || {
+        (cluster.consensus(2).leader() == Some(MemberId(1))).then_some(())
     })
     .await;
-    cluster.change(1, MembershipChange::Remove(2)).await.unwrap();
+    cluster.change(1, MembershipChange::Remove(MemberId(2))).await.unwrap();
     eventually("the removed learner is notified", || {
         (*cluster.member(2).handler_calls.removed.lock()).then_some(())
     })
@@ -121,17 +129,18 @@ async fn a_removed_learner_is_notified() {
 async fn a_leader_that_removes_itself_steps_down() {
     let cluster = Cluster::of(3, test_options()).await;
     let leader = cluster.leader().await;
-    cluster.change(leader, MembershipChange::Remove(leader)).await.unwrap();
-    // It remains the leader briefly.
+    cluster.change(leader, MembershipChange::Remove(MemberId(leader))).await.unwrap();
+    // The removed member briefly remains the Raft leader.
     assert_eq!(
-        cluster.change(leader, MembershipChange::AddLearner(4)).await,
+        cluster.change(leader, MembershipChange::AddLearner(MemberId(4))).await,
         Err(ChangeError::NotLeader { leader: None }),
-        "a removed leader changes nothing"
+        "a removed leader must reject membership changes"
     );
     let others: Vec<u64> = (1..=3).filter(|member| *member != leader).collect();
     let next = eventually("the others have a leader", || {
-        let named = cluster.consensus(others[0]).leader()?;
-        (named != leader && cluster.consensus(others[1]).leader() == Some(named)).then_some(named)
+        let reported = cluster.consensus(others[0]).leader()?.0;
+        (reported != leader && cluster.consensus(others[1]).leader() == Some(MemberId(reported)))
+            .then_some(reported)
     })
     .await;
     with_timeout("a proposal", cluster.consensus(next).propose(Bytes::from_static(b"on")))
@@ -154,18 +163,18 @@ async fn the_last_voter_serves_no_stale_read_after_a_removal() {
     toy.is_blocked.store(true, Ordering::Relaxed);
     let writing = consensus.clone();
     let writing = tokio::spawn(async move { writing.propose("acknowledged".into()).await });
-    let acknowledged = eventually("the other voter has applied it", || {
+    let acknowledged = eventually("the other voter has applied the write", || {
         let member = cluster.member(removed);
         let applied = member.consensus.status().applied?;
         (member.toy.commands().len() == 2).then_some(applied)
     })
     .await;
     let changing = consensus.clone();
-    let change = MembershipChange::Remove(removed);
+    let change = MembershipChange::Remove(MemberId(removed));
     let changing =
         tokio::spawn(async move { changing.change_membership(change, Bytes::new()).await });
     eventually("the leader is the only voter", || {
-        consensus.voters().eq(&[leader].into()).then_some(())
+        consensus.voters().eq(&[MemberId(leader)].into()).then_some(())
     })
     .await;
     let read = with_timeout("a read", consensus.read_index()).await.unwrap();
@@ -180,16 +189,16 @@ async fn a_sole_voter_serves_no_read_older_than_its_learner() {
     let mut cluster = Cluster::of(1, test_options()).await;
     cluster.propose("first").await;
     cluster.start(2);
-    cluster.change(1, MembershipChange::AddLearner(2)).await.unwrap();
-    // A restarted leader has not made the change itself.
+    cluster.change(1, MembershipChange::AddLearner(MemberId(2))).await.unwrap();
+    // Restart, so that the leader knows of the learner only from its log.
     cluster.stop(1).await;
     cluster.start(1);
     cluster.propose("second").await;
     let (consensus, toy) = (cluster.consensus(1), &cluster.member(1).toy);
     toy.is_blocked.store(true, Ordering::Relaxed);
     let writing = consensus.clone();
-    let writing = tokio::spawn(async move { writing.propose("shown".into()).await });
-    let shown = eventually("the learner has applied it", || {
+    let writing = tokio::spawn(async move { writing.propose("visible".into()).await });
+    let visible = eventually("the learner has applied the write", || {
         let learner = cluster.member(2);
         let applied = learner.consensus.status().applied;
         applied.filter(|_| applied > consensus.status().applied)
@@ -197,6 +206,6 @@ async fn a_sole_voter_serves_no_read_older_than_its_learner() {
     .await;
     let read = with_timeout("a read", consensus.read_index()).await.unwrap();
     toy.is_blocked.store(false, Ordering::Relaxed);
-    assert!(read.index >= Some(shown), "{read:?}");
+    assert!(read.index >= Some(visible), "{read:?}");
     writing.await.unwrap().unwrap();
 }

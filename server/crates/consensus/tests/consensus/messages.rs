@@ -72,7 +72,7 @@ fn a_connection_is_closed_only_after_a_ping_timeout() {
 }
 
 #[test]
-fn a_membership_payload_carries_the_command_and_survives_storage() {
+fn a_membership_payload_round_trips_with_its_command() {
     let members = membership([1, 2].into(), &[3].into());
     let payload =
         Payload::normal(Command(Bytes::from_static(b"add"))).with_membership(members.clone());
@@ -94,7 +94,7 @@ fn a_blank_payload_has_no_command() {
 }
 
 #[test]
-fn the_stored_membership_survives_storage() {
+fn a_stored_membership_round_trips() {
     let stored = StoredMembership::new(Some(log_id(3, 9)), membership([1, 2].into(), &[7].into()));
     assert_eq!(decode_membership(encode_membership(&stored)).unwrap(), stored);
     assert_eq!(decode_membership(Bytes::new()).unwrap(), StoredMembership::default());

@@ -36,7 +36,7 @@ impl Network {
         self.isolated.lock().clear();
     }
 
-    fn is_cut(&self, left: u64, right: u64) -> bool {
+    fn is_partitioned(&self, left: u64, right: u64) -> bool {
         let isolated = self.isolated.lock();
         isolated.contains(&left) || isolated.contains(&right)
     }
@@ -51,29 +51,30 @@ impl Network {
 }
 
 /// One member's connector.
-pub struct CuttableConnector {
+pub struct PartitionableConnector {
     pub network: Arc<Network>,
     pub member: u64,
 }
 
-impl Connector for CuttableConnector {
+impl Connector for PartitionableConnector {
     fn connect(&self, address: PeerAddress) -> BoxFuture<'static, io::Result<BoxedStream>> {
         let network = self.network.clone();
         let from = self.member;
         Box::pin(async move {
             let to = network.member_at(&address);
-            if network.is_cut(from, to) {
+            if network.is_partitioned(from, to) {
                 // Like a lost SYN.
                 return std::future::pending().await;
             }
             let stream = TcpConnector.connect(address).await?;
-            Ok(Box::new(Cuttable { stream, network, from, to, dead: false }) as BoxedStream)
+            Ok(Box::new(PartitionableStream { stream, network, from, to, dead: false })
+                as BoxedStream)
         })
     }
 }
 
-/// A connection that was cut stays dead: its bytes are lost.
-struct Cuttable {
+/// Once partitioned, a connection drops all traffic, even after the partition heals.
+struct PartitionableStream {
     stream: BoxedStream,
     network: Arc<Network>,
     from: u64,
@@ -81,14 +82,14 @@ struct Cuttable {
     dead: bool,
 }
 
-impl Cuttable {
+impl PartitionableStream {
     fn is_dead(&mut self) -> bool {
-        self.dead |= self.network.is_cut(self.from, self.to);
+        self.dead |= self.network.is_partitioned(self.from, self.to);
         self.dead
     }
 }
 
-impl AsyncRead for Cuttable {
+impl AsyncRead for PartitionableStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -104,7 +105,7 @@ impl AsyncRead for Cuttable {
     }
 }
 
-impl AsyncWrite for Cuttable {
+impl AsyncWrite for PartitionableStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -4,8 +4,8 @@ use std::io;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use metastore_consensus::{ProposeError, ReadIndexError, form_cluster};
-use metastore_proto::Term;
+use metastore_consensus::{ProposeError, ReadIndexError, bootstrap_cluster};
+use metastore_proto::{MemberId, Term};
 
 use super::cluster::{Cluster, eventually, open_log, test_options, with_timeout};
 
@@ -21,7 +21,7 @@ async fn a_sole_member_elects_itself_proposes_and_reads() {
     assert_eq!(cluster.read(1).await.len(), 2);
     let status = consensus.status();
     assert!(status.is_leader && !status.is_learner);
-    assert_eq!(status.leader, Some(1));
+    assert_eq!(status.leader, Some(MemberId(1)));
     assert_eq!(status.applied.unwrap().index, second.index);
     assert_eq!(consensus.term(), status.term);
     assert!(consensus.progress().is_empty());
@@ -29,12 +29,12 @@ async fn a_sole_member_elects_itself_proposes_and_reads() {
     cluster.stop(1).await;
     let log = open_log(&cluster.directory.path().join("1/log"), 1);
     let before = log.state();
-    form_cluster(&log, 1, [1].into()).unwrap();
+    bootstrap_cluster(&log, MemberId(1), [1].map(MemberId).into()).unwrap();
     assert_eq!(log.state(), before);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn reads_of_a_sole_member_see_every_acknowledged_write_and_need_no_round() {
+async fn single_member_reads_are_linearizable_without_read_index_rounds() {
     let cluster = Cluster::of(1, test_options()).await;
     let consensus = cluster.consensus(1);
     for number in 0..200 {
@@ -49,13 +49,13 @@ async fn reads_of_a_sole_member_see_every_acknowledged_write_and_need_no_round()
 async fn a_restarted_member_replays_its_log() {
     let mut cluster = Cluster::of(1, test_options()).await;
     cluster.propose_many(600).await;
-    assert!(cluster.member(1).toy.largest_chunk.load(Ordering::Relaxed) <= 256);
+    assert!(cluster.member(1).toy.largest_batch.load(Ordering::Relaxed) <= 256);
     let before = cluster.member(1).toy.commands();
     let term = cluster.consensus(1).term();
     cluster.stop(1).await;
     cluster.start(1);
     assert_eq!(cluster.read(1).await, before);
-    assert!(cluster.consensus(1).term() > term, "a restarted leader must win again");
+    assert!(cluster.consensus(1).term() > term, "a restarted leader must be re-elected");
     cluster.propose("after").await;
     assert_eq!(cluster.read(1).await.len(), before.len() + 1);
 }
@@ -104,7 +104,7 @@ async fn a_failing_state_machine_is_fatal() {
 fn a_member_that_is_not_among_the_voters_cannot_initialize() {
     let directory = tempfile::tempdir().unwrap();
     let log = open_log(directory.path(), 1);
-    let error = form_cluster(&log, 1, [2, 3].into()).unwrap_err();
+    let error = bootstrap_cluster(&log, MemberId(1), [2, 3].map(MemberId).into()).unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::InvalidInput);
     assert_eq!(log.state().last, None);
 }

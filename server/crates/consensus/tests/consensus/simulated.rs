@@ -10,8 +10,9 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use metastore_consensus::{
     BoxedStream, Connector, Consensus, ConsensusOptions, Listener, Negotiation, PEER_MAGIC,
-    PeerAddress, form_cluster,
+    PeerAddress, bootstrap_cluster,
 };
+use metastore_proto::MemberId;
 use metastore_proto::peer::{Channel, Hello};
 use metastore_raft_log::{LogIdentity, LogOptions, RaftLog, RealDisk};
 use parking_lot::Mutex;
@@ -21,7 +22,7 @@ use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
-use super::cluster::{CLUSTER, Directory, ECHO, HandlerCalls, eventually};
+use super::cluster::{CLUSTER, ECHO, HandlerCalls, Resolver, eventually};
 use super::network::Network;
 use super::toy::Toy;
 
@@ -51,7 +52,7 @@ async fn forward(
         // The channel is the last field of a `Hello`.
         let append = Hello { channel: Channel::Append.into(), ..Hello::default() }.encode_to_vec();
         while let Some((at, bytes)) = receiver.recv().await {
-            if is_append && *pipes.no_appends.lock() == Some(sender_id) {
+            if is_append && *pipes.appends_blocked.lock() == Some(sender_id) {
                 continue;
             }
             is_append |= bytes.ends_with(&append);
@@ -63,7 +64,7 @@ async fn forward(
                 tokio::time::sleep_until(until).await;
             }
             if *pipes.inbound_blocked.lock() == Some(member)
-                || *pipes.cut.lock() == Some((sender_id, member))
+                || *pipes.one_way_partition.lock() == Some((sender_id, member))
             {
                 continue;
             }
@@ -91,9 +92,9 @@ struct Pipes {
     /// A member that can connect, but receives nothing after the handshake.
     only_handshakes: Mutex<Option<u64>>,
     /// A one-way partition from the first member to the second.
-    cut: Mutex<Option<(u64, u64)>>,
+    one_way_partition: Mutex<Option<(u64, u64)>>,
     /// A member whose append connections carry nothing after the handshake.
-    no_appends: Mutex<Option<u64>>,
+    appends_blocked: Mutex<Option<u64>>,
     /// Whether new connections get no response.
     established_only: AtomicBool,
     /// By member: inbound bytes per second, and when the link is next free. Unlimited if absent.
@@ -130,7 +131,7 @@ struct PipeConnector(Arc<Pipes>, u64);
 impl Connector for PipeConnector {
     fn connect(&self, address: PeerAddress) -> BoxFuture<'static, io::Result<BoxedStream>> {
         let PeerAddress::Tcp { port, .. } = address else {
-            panic!("members have ports here");
+            panic!("the simulated network uses only TCP addresses");
         };
         let (pipes, member) = (self.0.clone(), self.1);
         Box::pin(async move {
@@ -145,13 +146,13 @@ impl Connector for PipeConnector {
             let (near, near_end) = duplex(64 * 1024);
             let (far, far_end) = duplex(64 * 1024);
             listener.send(far).map_err(|_| refused())?;
-            let carrying = pipes.clone();
+            let network = pipes.clone();
             let copying = tokio::spawn(async move {
                 let (near_reads, near_writes) = split(near_end);
                 let (far_reads, far_writes) = split(far_end);
                 tokio::join!(
-                    forward(carrying.clone(), (member, port.into()), near_reads, far_writes),
-                    forward(carrying, (port.into(), member), far_reads, near_writes)
+                    forward(network.clone(), (member, port.into()), near_reads, far_writes),
+                    forward(network, (port.into(), member), far_reads, near_writes)
                 );
             });
             pipes.connections.lock().push((port, copying.abort_handle()));
@@ -197,15 +198,18 @@ async fn start(
     let log =
         RaftLog::open_inline(Arc::new(RealDisk), &directory.join("log"), identity, log_options)
             .unwrap();
-    form_cluster(&log, member, [1, 2, 3].into()).unwrap();
+    bootstrap_cluster(&log, MemberId(member), [1, 2, 3].map(MemberId).into()).unwrap();
     let toy = Arc::new(Toy::open(&directory.join("toy")));
-    let options =
-        ConsensusOptions { member_id: member, random_seed: Some(seed), ..options.clone() };
+    let options = ConsensusOptions {
+        member_id: MemberId(member),
+        random_seed: Some(seed),
+        ..options.clone()
+    };
     let consensus = Consensus::start_in_current_runtime(
         options,
         log,
         toy.clone(),
-        Arc::new(Directory { network: network.clone(), toy: toy.clone() }),
+        Arc::new(Resolver { network: network.clone(), toy: toy.clone() }),
         Arc::new(PipeConnector(pipes.clone(), member)),
         vec![Box::new(PipeListener(receiver))],
         Arc::new(HandlerCalls::default()),
@@ -215,14 +219,13 @@ async fn start(
     (consensus, toy)
 }
 
-/// Starts three voters.
 async fn start_three(
     directory: &std::path::Path,
     pipes: &Arc<Pipes>,
     network: &Arc<Network>,
     seed: u64,
 ) -> BTreeMap<u64, (Consensus, Arc<Toy>)> {
-    let options = ConsensusOptions::new(CLUSTER, 0);
+    let options = ConsensusOptions::new(CLUSTER, MemberId(0));
     start_three_with(directory, pipes, network, &options, seed).await
 }
 
@@ -245,21 +248,21 @@ async fn agreed_leader(members: &BTreeMap<u64, (Consensus, Arc<Toy>)>) -> u64 {
     eventually("a leader", || {
         let leader = members[&1].0.leader()?;
         let mut all = members.values();
-        all.all(|(one, _)| one.leader() == Some(leader)).then_some(leader)
+        all.all(|(node, _)| node.leader() == Some(leader)).then_some(leader.0)
     })
     .await
 }
 
 /// Asserts that three members with this latency keep their leader for 20 seconds, and that each write and linearizable
 /// read takes little more than a round trip.
-async fn assert_steady(latency: Duration, heartbeat: Duration, election: Duration) {
+async fn assert_stable_leader(latency: Duration, heartbeat: Duration, election: Duration) {
     let seed = metastore_mutations::seed();
     let directory = tempfile::tempdir().unwrap();
     let pipes = Arc::new(Pipes { latency, ..Pipes::default() });
     let options = ConsensusOptions {
         heartbeat_interval: heartbeat,
         election_timeout: election,
-        ..ConsensusOptions::new(CLUSTER, 0)
+        ..ConsensusOptions::new(CLUSTER, MemberId(0))
     };
     let members = start_three_with(directory.path(), &pipes, &Arc::default(), &options, seed).await;
     let leader = agreed_leader(&members).await;
@@ -285,27 +288,27 @@ async fn assert_steady(latency: Duration, heartbeat: Duration, election: Duratio
         slowest[1] = slowest[1].max(started.elapsed());
         tokio::time::sleep(Duration::from_millis(70)).await;
     }
-    assert_eq!(consensus.status().term, term, "another leader; random_seed = {seed}");
+    assert_eq!(consensus.status().term, term, "the leader changed; random_seed = {seed}");
     assert!(
         slowest.iter().all(|time| *time <= limit),
-        "a write and a read took up to {slowest:?}, not {limit:?}; random_seed = {seed}"
+        "a write and a read took up to {slowest:?}, limit {limit:?}; random_seed = {seed}"
     );
 }
 
 /// Default timers, with cross-region and intercontinental latencies.
 #[tokio::test(start_paused = true)]
-async fn members_far_from_each_other_keep_their_leader() {
+async fn the_leader_is_stable_on_high_latency_links() {
     for round_trip in [120, 300] {
         let latency = Duration::from_millis(round_trip) / 2;
-        assert_steady(latency, Duration::from_millis(100), Duration::from_secs(1)).await;
+        assert_stable_leader(latency, Duration::from_millis(100), Duration::from_secs(1)).await;
     }
 }
 
 /// As etcd's guide recommends for a round trip of 300 ms.
 #[tokio::test(start_paused = true)]
-async fn timers_that_fit_the_round_trip_keep_the_leader() {
+async fn the_leader_is_stable_with_timers_tuned_to_the_round_trip() {
     let latency = Duration::from_millis(150);
-    assert_steady(latency, Duration::from_millis(300), Duration::from_secs(3)).await;
+    assert_stable_leader(latency, Duration::from_millis(300), Duration::from_secs(3)).await;
 }
 
 /// Without writes, only heartbeats renew the lease, and their responses are slow, as on a satellite link or with
@@ -342,12 +345,12 @@ async fn a_distant_leader_accepts_writes_after_being_idle() {
                 elapsed < limit + 2 * round_trip + IMMEDIATE,
                 "{elapsed:?}; round trip {round_trip:?}, random_seed = {seed}"
             );
-            let now = consensus.status().term.0;
+            let new_term = consensus.status().term.0;
             assert!(
-                [0, now].contains(&term),
-                "another leader; round trip {round_trip:?}, random_seed = {seed}"
+                [0, new_term].contains(&term),
+                "the leader changed; round trip {round_trip:?}, random_seed = {seed}"
             );
-            term = now;
+            term = new_term;
             tokio::time::sleep(Duration::from_secs(3)).await;
         }
     }
@@ -375,23 +378,23 @@ async fn outage(seed: u64, is_refusing: bool, latency: Duration) -> Duration {
     let pipes = Arc::new(Pipes { latency, ..Pipes::default() });
     let network = Arc::default();
     let mut members = start_three(directory.path(), &pipes, &network, seed).await;
-    let leader = eventually("a leader", || members[&1].0.leader()).await;
+    let leader = eventually("a leader", || members[&1].0.leader()).await.0;
     let reply = members[&leader].0.propose("simulated".into()).await;
     reply.unwrap();
     if is_refusing {
         pipes.listeners.lock().remove(&(leader as u16));
     }
-    let contact = Instant::now();
+    let stopped_at = Instant::now();
     let (dead, _) = members.remove(&leader).unwrap();
     dead.shutdown().await;
-    let survivors: Vec<Consensus> = members.values().map(|(one, _)| one.clone()).collect();
+    let survivors: Vec<Consensus> = members.values().map(|(node, _)| node.clone()).collect();
     eventually("another leader", || {
         let mut leaders = survivors.iter().map(Consensus::leader);
         let first = leaders.next()??;
-        (first != leader && leaders.all(|other| other == Some(first))).then_some(())
+        (first.0 != leader && leaders.all(|other| other == Some(first))).then_some(())
     })
     .await;
-    let outage = contact.elapsed();
+    let outage = stopped_at.elapsed();
     eventually("the survivors have applied the command", || {
         members.values().all(|(_, toy)| toy.commands() == ["simulated"]).then_some(())
     })
@@ -438,14 +441,14 @@ async fn a_crashed_leader_is_replaced_immediately() {
 
 /// The leader's connections close one at a time, as with stalled follower disks, and its address has no listener.
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_still_has_a_connection_stays() {
+async fn a_leader_with_an_open_connection_is_not_replaced() {
     let seed = metastore_mutations::seed();
     let directory = tempfile::tempdir().unwrap();
     let (pipes, network) = (Arc::<Pipes>::default(), Arc::default());
     let members = start_three(directory.path(), &pipes, &network, seed).await;
     let members: BTreeMap<u64, Consensus> =
         members.into_iter().map(|(id, (consensus, _))| (id, consensus)).collect();
-    let leader = eventually("a leader", || members[&1].leader()).await;
+    let leader = eventually("a leader", || members[&1].leader()).await.0;
     members[&leader].propose("first".into()).await.unwrap();
     let term = members[&leader].status().term;
     pipes.listeners.lock().remove(&(leader as u16));
@@ -462,7 +465,11 @@ async fn a_leader_that_still_has_a_connection_stays() {
     }
     for consensus in members.values() {
         let status = consensus.status();
-        assert_eq!((status.leader, status.term), (Some(leader), term), "random_seed = {seed}");
+        assert_eq!(
+            (status.leader, status.term),
+            (Some(MemberId(leader)), term),
+            "random_seed = {seed}"
+        );
     }
 }
 
@@ -473,7 +480,7 @@ async fn a_pause_below_the_election_timeout_causes_no_election() {
     let directory = tempfile::tempdir().unwrap();
     let (pipes, network) = (Arc::<Pipes>::default(), Arc::default());
     let members = start_three(directory.path(), &pipes, &network, seed).await;
-    let leader = eventually("a leader", || members[&1].0.leader()).await;
+    let leader = eventually("a leader", || members[&1].0.leader()).await.0;
     let (consensus, _) = &members[&leader];
     consensus.propose("first".into()).await.unwrap();
     let term = consensus.status().term;
@@ -482,17 +489,16 @@ async fn a_pause_below_the_election_timeout_causes_no_election() {
         tokio::time::sleep(Duration::from_secs(3)).await;
         consensus.propose("more".into()).await.unwrap();
     }
-    assert_eq!(consensus.status().term, term, "another leader; random_seed = {seed}");
+    assert_eq!(consensus.status().term, term, "the leader changed; random_seed = {seed}");
 }
 
-/// A leader that can send but not receive is replaced by a follower.
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_cannot_receive_is_replaced() {
     let seed = metastore_mutations::seed();
     let directory = tempfile::tempdir().unwrap();
     let (pipes, network) = (Arc::<Pipes>::default(), Arc::default());
     let members = start_three(directory.path(), &pipes, &network, seed).await;
-    let leader = eventually("a leader", || members[&1].0.leader()).await;
+    let leader = eventually("a leader", || members[&1].0.leader()).await.0;
     members[&leader].0.propose("first".into()).await.unwrap();
     *pipes.inbound_blocked.lock() = Some(leader);
     let others: Vec<&Consensus> = members
@@ -501,40 +507,40 @@ async fn a_leader_that_cannot_receive_is_replaced() {
         .map(|(_, (consensus, _))| consensus)
         .collect();
     eventually("another leader", || {
-        let next = others[0].leader().filter(|next| *next != leader)?;
+        let next = others[0].leader().filter(|next| next.0 != leader)?;
         (others[1].leader() == Some(next)).then_some(())
     })
     .await;
 }
 
-/// Its heartbeats keep arriving over new connections, so only check quorum lets the followers time out.
+/// The leader's heartbeats keep arriving over new connections, so followers time out only because of check quorum.
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_connects_but_gets_no_responses_is_replaced() {
     let directory = tempfile::tempdir().unwrap();
     let pipes = Arc::<Pipes>::default();
-    let options = ConsensusOptions::new(CLUSTER, 0);
-    let (members, leader) = start_settled(directory.path(), &pipes, &options, 1).await;
+    let options = ConsensusOptions::new(CLUSTER, MemberId(0));
+    let (members, leader) = start_with_leader(directory.path(), &pipes, &options, 1).await;
     *pipes.only_handshakes.lock() = Some(leader);
     let (follower, _) = &members[&(leader % 3 + 1)];
-    eventually("another leader", || follower.leader().filter(|next| *next != leader)).await;
+    eventually("another leader", || follower.leader().filter(|next| next.0 != leader)).await;
 }
 
-/// Its early heartbeats use the control connection, and are confirmed.
+/// The leader must step down even though followers acknowledge its extra heartbeats on the control connection.
 #[tokio::test(start_paused = true)]
 async fn a_leader_without_append_connections_steps_down() {
     let directory = tempfile::tempdir().unwrap();
     let pipes = Arc::<Pipes>::default();
-    let options = ConsensusOptions::new(CLUSTER, 0);
-    let (members, leader) = start_settled(directory.path(), &pipes, &options, 1).await;
-    *pipes.no_appends.lock() = Some(leader);
+    let options = ConsensusOptions::new(CLUSTER, MemberId(0));
+    let (members, leader) = start_with_leader(directory.path(), &pipes, &options, 1).await;
+    *pipes.appends_blocked.lock() = Some(leader);
     let (former, _) = &members[&leader];
-    let next = eventually("another leader", || former.leader().filter(|next| *next != leader));
-    members[&next.await].0.propose("second".into()).await.unwrap();
+    let next = eventually("another leader", || former.leader().filter(|next| next.0 != leader));
+    members[&next.await.0].0.propose("second".into()).await.unwrap();
 }
 
 /// With one heartbeat in flight at a time, the last confirmation would be up to two round trips old.
 #[tokio::test(start_paused = true)]
-async fn an_idle_leader_far_from_the_others_never_reports_a_lost_quorum() {
+async fn an_idle_leader_on_a_high_latency_link_never_reports_quorum_loss() {
     let directory = tempfile::tempdir().unwrap();
     let pipes = Arc::new(Pipes { latency: Duration::from_millis(300), ..Pipes::default() });
     let members = start_three(directory.path(), &pipes, &Arc::default(), 1).await;
@@ -549,7 +555,7 @@ async fn an_idle_leader_far_from_the_others_never_reports_a_lost_quorum() {
 }
 
 /// Starts three members, and returns them and their leader after one successful write.
-async fn start_settled(
+async fn start_with_leader(
     directory: &std::path::Path,
     pipes: &Arc<Pipes>,
     options: &ConsensusOptions,
@@ -561,7 +567,7 @@ async fn start_settled(
     (members, leader)
 }
 
-/// A request of etcd's default maximum size takes longer than any peer timeout.
+/// On these links, sending a request near etcd's default size limit can outlast the peer timeouts.
 #[tokio::test(start_paused = true)]
 async fn a_large_write_on_a_slow_link_is_limited_only_by_bandwidth() {
     const BYTES: usize = 1_400_000;
@@ -569,8 +575,8 @@ async fn a_large_write_on_a_slow_link_is_limited_only_by_bandwidth() {
         let seed = metastore_mutations::seed();
         let directory = tempfile::tempdir().unwrap();
         let pipes = Arc::<Pipes>::default();
-        let options = ConsensusOptions::new(CLUSTER, 0);
-        let (members, leader) = start_settled(directory.path(), &pipes, &options, seed).await;
+        let options = ConsensusOptions::new(CLUSTER, MemberId(0));
+        let (members, leader) = start_with_leader(directory.path(), &pipes, &options, seed).await;
         for member in 1..=3 {
             pipes.limit_bandwidth(member, bytes_per_second);
         }
@@ -595,11 +601,11 @@ async fn a_small_call_does_not_wait_for_large_ones() {
     let seed = metastore_mutations::seed();
     let directory = tempfile::tempdir().unwrap();
     let pipes = Arc::<Pipes>::default();
-    let options = ConsensusOptions::new(CLUSTER, 0);
-    let (members, leader) = start_settled(directory.path(), &pipes, &options, seed).await;
+    let options = ConsensusOptions::new(CLUSTER, MemberId(0));
+    let (members, leader) = start_with_leader(directory.path(), &pipes, &options, seed).await;
     let (follower, _) = &members[&(leader % 3 + 1)];
     let limit = Duration::from_secs(60);
-    let call = |bytes| follower.call_peer(leader, ECHO, vec![7; bytes].into(), limit);
+    let call = |bytes| follower.call_peer(MemberId(leader), ECHO, vec![7; bytes].into(), limit);
     call(1).await.unwrap();
     pipes.limit_bandwidth(leader, 2_000_000);
     let started = Instant::now();
@@ -612,7 +618,7 @@ async fn a_small_call_does_not_wait_for_large_ones() {
     };
     let (large_calls, elapsed) = tokio::join!(large_calls, small_call);
     assert!(large_calls.iter().all(Result::is_ok), "{large_calls:?}");
-    assert!(started.elapsed() > Duration::from_secs(9), "they take long");
+    assert!(started.elapsed() > Duration::from_secs(9), "the large calls finished too soon");
     assert!(elapsed < Duration::from_millis(100), "it took {elapsed:?}");
 }
 
@@ -636,24 +642,24 @@ async fn a_member_that_needs_a_snapshot_gets_one_while_clients_write() {
     let options = ConsensusOptions {
         snapshot_entries: 40,
         snapshot_catchup_entries: 10,
-        ..ConsensusOptions::new(CLUSTER, 0)
+        ..ConsensusOptions::new(CLUSTER, MemberId(0))
     };
-    let (members, leader) = start_settled(directory.path(), &pipes, &options, seed).await;
+    let (members, leader) = start_with_leader(directory.path(), &pipes, &options, seed).await;
     let (consensus, _) = &members[&leader];
-    let behind = leader % 3 + 1;
-    let (late, toy) = &members[&behind];
-    *pipes.inbound_blocked.lock() = Some(behind);
+    let lagging_id = leader % 3 + 1;
+    let (lagging, toy) = &members[&lagging_id];
+    *pipes.inbound_blocked.lock() = Some(lagging_id);
     let writing = write_continuously(consensus);
-    let missed = late.applied_index().0;
-    eventually("what the member needs is no longer in the log", || {
-        consensus.log_state().purged.filter(|purged| purged.index > missed)
+    let applied = lagging.applied_index().0;
+    eventually("the follower's next entry is purged", || {
+        consensus.log_state().purged.filter(|purged| purged.index > applied)
     })
     .await;
-    pipes.limit_bandwidth(behind, 200_000);
+    pipes.limit_bandwidth(lagging_id, 200_000);
     *pipes.inbound_blocked.lock() = None;
     eventually("the member keeps up", || {
         let installed = toy.installed.load(Ordering::Relaxed) > 0;
-        (installed && late.applied_index().0 + 20 > consensus.applied_index().0).then_some(())
+        (installed && lagging.applied_index().0 + 20 > consensus.applied_index().0).then_some(())
     })
     .await;
     tokio::time::sleep(Duration::from_secs(10)).await;
@@ -669,25 +675,29 @@ async fn a_snapshot_needs_no_new_connection() {
     let options = ConsensusOptions {
         snapshot_entries: 40,
         snapshot_catchup_entries: 10,
-        ..ConsensusOptions::new(CLUSTER, 0)
+        ..ConsensusOptions::new(CLUSTER, MemberId(0))
     };
-    let (members, leader) = start_settled(directory.path(), &pipes, &options, 1).await;
-    let (behind, next) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-    let (late, toy) = &members[&behind];
+    let (members, leader) = start_with_leader(directory.path(), &pipes, &options, 1).await;
+    let (lagging_id, next) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let (lagging, toy) = &members[&lagging_id];
     tokio::time::sleep(Duration::from_secs(1)).await;
     pipes.established_only.store(true, Ordering::Relaxed);
-    *pipes.cut.lock() = Some((leader, behind));
+    *pipes.one_way_partition.lock() = Some((leader, lagging_id));
     let writing = write_continuously(&members[&leader].0);
-    eventually("what the member needs is no longer in the log", || {
-        members[&next].0.log_state().purged.filter(|purged| purged.index > late.applied_index().0)
+    eventually("the follower's next entry is purged", || {
+        members[&next]
+            .0
+            .log_state()
+            .purged
+            .filter(|purged| purged.index > lagging.applied_index().0)
     })
     .await;
     writing.abort();
-    members[&leader].0.transfer_leader(next, Duration::from_secs(2)).await.unwrap();
+    members[&leader].0.transfer_leader(MemberId(next), Duration::from_secs(2)).await.unwrap();
     eventually("a snapshot", || (toy.installed.load(Ordering::Relaxed) > 0).then_some(())).await;
 }
 
-/// The receiver is needed for the quorum.
+/// The sender hangs mid-transfer, and the next leader needs the receiver for its quorum.
 #[tokio::test(start_paused = true)]
 async fn a_stalled_snapshot_does_not_block_the_next_one() {
     let seed = metastore_mutations::seed();
@@ -696,24 +706,24 @@ async fn a_stalled_snapshot_does_not_block_the_next_one() {
     let options = ConsensusOptions {
         snapshot_entries: 40,
         snapshot_catchup_entries: 10,
-        ..ConsensusOptions::new(CLUSTER, 0)
+        ..ConsensusOptions::new(CLUSTER, MemberId(0))
     };
-    let (members, leader) = start_settled(directory.path(), &pipes, &options, seed).await;
+    let (members, leader) = start_with_leader(directory.path(), &pipes, &options, seed).await;
     let (consensus, _) = &members[&leader];
-    let (behind, next) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-    *pipes.inbound_blocked.lock() = Some(behind);
+    let (lagging_id, next) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    *pipes.inbound_blocked.lock() = Some(lagging_id);
     let writing = write_continuously(consensus);
-    let missed = members[&behind].0.applied_index().0;
-    eventually("what the member needs is no longer in the log", || {
-        consensus.log_state().purged.filter(|purged| purged.index > missed)
+    let applied = members[&lagging_id].0.applied_index().0;
+    eventually("the follower's next entry is purged", || {
+        consensus.log_state().purged.filter(|purged| purged.index > applied)
     })
     .await;
     writing.abort();
-    pipes.limit_bandwidth(behind, 1_000);
+    pipes.limit_bandwidth(lagging_id, 1_000);
     *pipes.inbound_blocked.lock() = None;
     eventually("the member receives a snapshot", || {
-        let counters = members[&behind].0.counters();
-        let from_leader = counters.peers.get(&leader)?;
+        let counters = members[&lagging_id].0.counters();
+        let from_leader = counters.peers.get(&MemberId(leader))?;
         (from_leader.snapshots_received.in_flight > 0).then_some(())
     })
     .await;
@@ -725,8 +735,8 @@ async fn a_stalled_snapshot_does_not_block_the_next_one() {
     while consensus.propose("after".into()).await.is_err() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    let held_up = lost.elapsed();
-    assert!(held_up < Duration::from_secs(10), "{held_up:?}; random_seed = {seed}");
+    let write_stall = lost.elapsed();
+    assert!(write_stall < Duration::from_secs(10), "{write_stall:?}; random_seed = {seed}");
 }
 
 /// A live but very slow follower must not fill the leader's disk.
@@ -736,9 +746,11 @@ async fn the_log_does_not_grow_for_a_follower_that_never_catches_up() {
     let seed = metastore_mutations::seed();
     let directory = tempfile::tempdir().unwrap();
     let pipes = Arc::<Pipes>::default();
-    let options =
-        ConsensusOptions { log_bytes_max: LOG_BYTES_MAX, ..ConsensusOptions::new(CLUSTER, 0) };
-    let (members, leader) = start_settled(directory.path(), &pipes, &options, seed).await;
+    let options = ConsensusOptions {
+        log_bytes_max: LOG_BYTES_MAX,
+        ..ConsensusOptions::new(CLUSTER, MemberId(0))
+    };
+    let (members, leader) = start_with_leader(directory.path(), &pipes, &options, seed).await;
     let (consensus, _) = &members[&leader];
     pipes.limit_bandwidth(leader % 3 + 1, 5_000);
     let log = directory.path().join(leader.to_string()).join("log");
@@ -757,24 +769,24 @@ async fn the_log_does_not_grow_for_a_follower_that_never_catches_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_transfer_that_fails_does_not_hold_up_writes() {
+async fn writes_resume_immediately_after_a_failed_transfer() {
     let seed = metastore_mutations::seed();
     let directory = tempfile::tempdir().unwrap();
     let pipes = Arc::<Pipes>::default();
-    let options = ConsensusOptions::new(CLUSTER, 0);
-    let (members, leader) = start_settled(directory.path(), &pipes, &options, seed).await;
+    let options = ConsensusOptions::new(CLUSTER, MemberId(0));
+    let (members, leader) = start_with_leader(directory.path(), &pipes, &options, seed).await;
     let (consensus, _) = &members[&leader];
     let target = leader % 3 + 1;
     *pipes.inbound_blocked.lock() = Some(target);
     let timeout = Duration::from_millis(300);
-    let transferred = consensus.transfer_leader(target, timeout).await;
+    let transferred = consensus.transfer_leader(MemberId(target), timeout).await;
     transferred.unwrap_err();
     let failed = Instant::now();
     while consensus.propose("after".into()).await.is_err() {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    let held_up = failed.elapsed();
-    assert!(held_up < Duration::from_millis(100), "{held_up:?}; random_seed = {seed}");
+    let write_stall = failed.elapsed();
+    assert!(write_stall < Duration::from_millis(100), "{write_stall:?}; random_seed = {seed}");
 }
 
 /// A firewall rejects one follower's outgoing connections and closes its incoming ones. The leader reconnects.
@@ -783,8 +795,8 @@ async fn a_false_leader_loss_does_not_shorten_the_election_timeout() {
     let seed = metastore_mutations::seed();
     let directory = tempfile::tempdir().unwrap();
     let pipes = Arc::<Pipes>::default();
-    let options = ConsensusOptions::new(CLUSTER, 0);
-    let (members, leader) = start_settled(directory.path(), &pipes, &options, seed).await;
+    let options = ConsensusOptions::new(CLUSTER, MemberId(0));
+    let (members, leader) = start_with_leader(directory.path(), &pipes, &options, seed).await;
     let (consensus, _) = &members[&leader];
     let term = consensus.status().term;
     let follower = leader % 3 + 1;
@@ -804,8 +816,7 @@ async fn a_false_leader_loss_does_not_shorten_the_election_timeout() {
     assert_eq!(consensus.status().term, term, "random_seed = {seed}");
 }
 
-/// The longest delay that involves no timer. The clock is paused while a task runs, so waiting for a heartbeat (100
-/// ms) would exceed it.
+/// Upper bound for an operation that waits for no timer, such as the heartbeat interval.
 const IMMEDIATE: Duration = Duration::from_millis(5);
 
 #[tokio::test(start_paused = true)]
@@ -818,7 +829,7 @@ async fn followers_apply_and_read_without_waiting_for_a_heartbeat() {
         members.into_iter().map(|(id, (consensus, _))| (id, consensus)).collect();
     let leader = eventually("a leader", || {
         let leader = members[&1].leader()?;
-        members.values().all(|one| one.leader() == Some(leader)).then_some(leader)
+        members.values().all(|node| node.leader() == Some(leader)).then_some(leader.0)
     })
     .await;
     let mut slowest = [Duration::ZERO; 3];

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use metastore_consensus::state_machine::StateMachine;
 use metastore_consensus::{ConsensusOptions, MembershipChange, prepare_tcp};
+use metastore_proto::MemberId;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpListener;
 
@@ -15,7 +16,7 @@ fn options() -> ConsensusOptions {
 }
 
 /// Proposes until the leader's log has been purged.
-async fn outgrow_the_log(cluster: &Cluster) {
+async fn propose_until_purged(cluster: &Cluster) {
     let leader = cluster.leader().await;
     for _ in 0..4 {
         let before = cluster.consensus(leader).counters().snapshots_built;
@@ -32,7 +33,7 @@ async fn outgrow_the_log(cluster: &Cluster) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restart_begins_at_the_snapshot() {
     let mut cluster = Cluster::of(1, options()).await;
-    outgrow_the_log(&cluster).await;
+    propose_until_purged(&cluster).await;
     let before = cluster.read(1).await;
     cluster.stop(1).await;
     cluster.start(1);
@@ -52,7 +53,7 @@ async fn few_large_entries_do_not_fill_the_disk() {
     assert_log_shrinks(&cluster, LOG_BYTES_MAX).await;
 }
 
-/// No single process lives long enough to trigger a snapshot on its own.
+/// The writes between two restarts are too small to trigger a snapshot.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_restarts_often_does_not_fill_the_disk() {
     const LOG_BYTES_MAX: u64 = 4 << 20;
@@ -74,7 +75,7 @@ async fn assert_log_shrinks(cluster: &Cluster, bytes_max: u64) {
     eventually("the log is small again", || {
         let files = std::fs::read_dir(&log).unwrap();
         let sizes = files.map(|file| file.unwrap().metadata().map_or(0, |file| file.len()));
-        // Allow for the active segment and the spare.
+        // Allow for the active segment and the preallocated one.
         (sizes.sum::<u64>() <= bytes_max + (2 << 20)).then_some(())
     })
     .await;
@@ -87,12 +88,12 @@ async fn a_follower_behind_the_purged_log_gets_a_snapshot() {
     let follower = leader % 3 + 1;
     cluster.propose_many(5).await;
     cluster.stop(follower).await;
-    outgrow_the_log(&cluster).await;
+    propose_until_purged(&cluster).await;
     cluster.start(follower);
     cluster.converge().await;
     assert!(cluster.member(follower).toy.installed.load(Ordering::Relaxed) >= 1);
     assert!(cluster.consensus(follower).counters().snapshots_received >= 1);
-    // It continues from there, also after a restart.
+    // Log replication resumes after the snapshot, and after a restart.
     cluster.propose_many(10).await;
     cluster.converge().await;
     cluster.stop(follower).await;
@@ -104,9 +105,9 @@ async fn a_follower_behind_the_purged_log_gets_a_snapshot() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_learner_begins_with_a_snapshot() {
     let mut cluster = Cluster::of(1, options()).await;
-    outgrow_the_log(&cluster).await;
+    propose_until_purged(&cluster).await;
     cluster.start(2);
-    cluster.change(1, MembershipChange::AddLearner(2)).await.unwrap();
+    cluster.change(1, MembershipChange::AddLearner(MemberId(2))).await.unwrap();
     cluster.propose("more").await;
     cluster.converge().await;
     assert!(cluster.member(2).toy.installed.load(Ordering::Relaxed) >= 1);
@@ -118,7 +119,9 @@ async fn a_new_learner_begins_with_a_snapshot() {
 
 /// Adds a voter that has to catch up from a snapshot.
 async fn add_by_snapshot(cluster: &Cluster, leader: u64, added: u64) {
-    for change in [MembershipChange::AddLearner(added), MembershipChange::Promote(added)] {
+    for change in
+        [MembershipChange::AddLearner(MemberId(added)), MembershipChange::Promote(MemberId(added))]
+    {
         cluster.change(leader, change).await.unwrap();
         cluster.converge().await;
     }
@@ -129,14 +132,14 @@ async fn add_by_snapshot(cluster: &Cluster, leader: u64, added: u64) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_whose_snapshot_predates_its_log_builds_a_new_one() {
     let mut cluster = Cluster::of(1, options()).await;
-    outgrow_the_log(&cluster).await;
+    propose_until_purged(&cluster).await;
     cluster.start(2);
-    let forgets = &cluster.member(2).toy.forgets_installed;
-    forgets.store(true, Ordering::Relaxed);
+    let discards = &cluster.member(2).toy.discards_installed;
+    discards.store(true, Ordering::Relaxed);
     add_by_snapshot(&cluster, 1, 2).await;
     assert_eq!(cluster.member(2).toy.current_snapshot(), None);
 
-    let transferred = cluster.consensus(1).transfer_leader(2, TIMEOUT);
+    let transferred = cluster.consensus(1).transfer_leader(MemberId(2), TIMEOUT);
     with_timeout("a transfer of leadership", transferred).await.unwrap();
     cluster.start(3);
     add_by_snapshot(&cluster, 2, 3).await;
@@ -146,7 +149,7 @@ async fn a_leader_whose_snapshot_predates_its_log_builds_a_new_one() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_gap_between_store_and_log_is_rejected() {
     let mut cluster = Cluster::of(1, options()).await;
-    outgrow_the_log(&cluster).await;
+    propose_until_purged(&cluster).await;
     cluster.stop(1).await;
     let store = cluster.directory.path().join("1/toy");
     std::fs::remove_dir_all(store).unwrap();
@@ -156,7 +159,7 @@ async fn a_gap_between_store_and_log_is_rejected() {
 
 /// The kernel must not time out the connection before the sender does.
 #[tokio::test]
-async fn a_connection_outlives_a_receiver_that_reads_nothing_for_a_while() {
+async fn a_connection_survives_a_stalled_receiver() {
     const STALL: Duration = Duration::from_secs(15);
     const BYTES: usize = 64 << 20;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -166,7 +169,7 @@ async fn a_connection_outlives_a_receiver_that_reads_nothing_for_a_while() {
     let (mut receiver, _) = listener.accept().await.unwrap();
     let sending = tokio::spawn(async move { sender.write_all(&vec![7; BYTES]).await });
     tokio::time::sleep(STALL).await;
-    assert!(!sending.is_finished(), "more than the kernel takes");
+    assert!(!sending.is_finished(), "the data must exceed the socket buffers");
     let mut sink = tokio::io::sink();
     let received = tokio::io::copy(&mut receiver, &mut sink).await.unwrap();
     assert_eq!(received, BYTES as u64);

@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use metastore_consensus::{PeerError, ProposeError, TransferError};
+use metastore_proto::MemberId;
 
 use super::cluster::{
     Cluster, ECHO, FORWARD, HANG, TIMEOUT, eventually, stable_options, test_options, with_timeout,
 };
 
 #[tokio::test(flavor = "multi_thread")]
-async fn three_members_elect_replicate_forward_and_read_everywhere() {
+async fn direct_and_forwarded_writes_are_readable_on_all_members() {
     let cluster = Cluster::of(3, test_options()).await;
     let leader = cluster.leader().await;
     let follower = leader % 3 + 1;
@@ -22,7 +23,7 @@ async fn three_members_elect_replicate_forward_and_read_everywhere() {
     );
     let forwarded = cluster
         .consensus(follower)
-        .call_peer(leader, FORWARD, Bytes::from_static(b"forwarded"), TIMEOUT)
+        .call_peer(MemberId(leader), FORWARD, Bytes::from_static(b"forwarded"), TIMEOUT)
         .await
         .unwrap();
     let index = u64::from_le_bytes(forwarded[..].try_into().unwrap());
@@ -46,7 +47,7 @@ async fn three_members_elect_replicate_forward_and_read_everywhere() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_read_on_a_follower_sees_the_write_before_it() {
+async fn follower_reads_are_linearizable() {
     let cluster = Cluster::of(3, test_options()).await;
     for number in 0..50 {
         cluster.propose(format!("{number}")).await;
@@ -79,12 +80,12 @@ async fn application_calls_are_pipelined_and_time_out() {
     let hanging = {
         let caller = caller.clone();
         tokio::spawn(async move {
-            caller.call_peer(2, HANG, Bytes::new(), Duration::from_millis(300)).await
+            caller.call_peer(MemberId(2), HANG, Bytes::new(), Duration::from_millis(300)).await
         })
     };
     let calls = (0..2000_u32).map(|number| {
         let body = Bytes::copy_from_slice(&number.to_le_bytes());
-        caller.call_peer(2, ECHO, body, TIMEOUT)
+        caller.call_peer(MemberId(2), ECHO, body, TIMEOUT)
     });
     let responses = with_timeout("the responses", futures::future::join_all(calls)).await;
     for (number, response) in responses.into_iter().enumerate() {
@@ -92,12 +93,12 @@ async fn application_calls_are_pipelined_and_time_out() {
     }
     assert_eq!(hanging.await.unwrap(), Err(PeerError::TimedOut));
     assert_eq!(
-        caller.call_peer(2, 99, Bytes::new(), TIMEOUT).await,
+        caller.call_peer(MemberId(2), 99, Bytes::new(), TIMEOUT).await,
         Err(PeerError::Remote("no method 99".into()))
     );
     assert!(matches!(
-        caller.call_peer(77, ECHO, Bytes::new(), TIMEOUT).await,
-        Err(PeerError::Unreachable { member: 77, .. })
+        caller.call_peer(MemberId(77), ECHO, Bytes::new(), TIMEOUT).await,
+        Err(PeerError::Unreachable { member: MemberId(77), .. })
     ));
 }
 
@@ -120,14 +121,17 @@ async fn leadership_is_transferred() {
     let target = leader % 3 + 1;
     cluster.propose_many(100).await;
     let old = cluster.consensus(leader);
-    assert_eq!(old.transfer_leader(9, TIMEOUT).await, Err(TransferError::BadTarget(9)));
-    old.transfer_leader(leader, TIMEOUT).await.unwrap();
+    assert_eq!(
+        old.transfer_leader(MemberId(9), TIMEOUT).await,
+        Err(TransferError::BadTarget(MemberId(9)))
+    );
+    old.transfer_leader(MemberId(leader), TIMEOUT).await.unwrap();
     assert_eq!(cluster.leader().await, leader);
-    old.transfer_leader(target, TIMEOUT).await.unwrap();
+    old.transfer_leader(MemberId(target), TIMEOUT).await.unwrap();
     assert_eq!(cluster.leader().await, target);
     assert_eq!(
-        old.transfer_leader(leader, TIMEOUT).await,
-        Err(TransferError::NotLeader { leader: Some(target) })
+        old.transfer_leader(MemberId(leader), TIMEOUT).await,
+        Err(TransferError::NotLeader { leader: Some(MemberId(target)) })
     );
     cluster.propose("after").await;
     cluster.converge().await;

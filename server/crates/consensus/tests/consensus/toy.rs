@@ -28,13 +28,12 @@ pub struct Toy {
     next_directory: AtomicU64,
     pub installed: AtomicU64,
     /// Whether to discard installed snapshots, as an earlier version did.
-    pub forgets_installed: AtomicBool,
+    pub discards_installed: AtomicBool,
     /// Whether gaps between applied indexes are allowed.
     pub gaps_allowed: AtomicBool,
-    /// Whether applying is blocked.
     pub is_blocked: AtomicBool,
-    /// Largest chunk that was applied.
-    pub largest_chunk: AtomicU64,
+    /// The most entries passed to one `apply` call.
+    pub largest_batch: AtomicU64,
     /// Set once the member has stopped, so that a snapshot build in progress fails as if the process had exited.
     stopped: Mutex<bool>,
 }
@@ -47,22 +46,22 @@ fn failed(error: impl ToString) -> StateMachineError {
 
 impl Toy {
     pub fn open(directory: &Path) -> Self {
-        fs::create_dir_all(directory).expect("a directory for the toy");
+        fs::create_dir_all(directory).expect("create the state machine directory");
         let toy = Self {
             directory: directory.to_owned(),
             state: Mutex::default(),
             snapshot: Mutex::default(),
             next_directory: AtomicU64::new(rand::random::<u32>().into()),
             installed: AtomicU64::new(0),
-            forgets_installed: AtomicBool::new(false),
+            discards_installed: AtomicBool::new(false),
             gaps_allowed: AtomicBool::new(false),
             is_blocked: AtomicBool::new(false),
-            largest_chunk: AtomicU64::new(0),
+            largest_batch: AtomicU64::new(0),
             stopped: Mutex::default(),
         };
         if let Ok(name) = fs::read_to_string(directory.join(CURRENT)) {
             let current = directory.join(name);
-            let state = read_state(&current).expect("the toy's own snapshot can be read");
+            let state = read_state(&current).expect("read the current snapshot");
             *toy.snapshot.lock() =
                 Some(SnapshotFiles { applied: state.applied.clone(), directory: current.into() });
             *toy.state.lock() = state;
@@ -94,7 +93,7 @@ impl Toy {
         directory: &Path,
         applied: AppliedState,
     ) -> Result<(), StateMachineError> {
-        let name = directory.file_name().expect("made here").to_str().expect("made here");
+        let name = directory.file_name().unwrap().to_str().unwrap();
         let stopped = self.stopped.lock();
         if *stopped {
             return Err(failed("the member has stopped"));
@@ -125,21 +124,21 @@ fn write_state(directory: &Path, state: &State) -> Result<(), StateMachineError>
     }
     fs::write(directory.join("state"), file).map_err(failed)?;
     // Add a file that spans several chunks, and an empty one.
-    fs::write(directory.join("ballast"), vec![7_u8; 1_200_000]).map_err(failed)?;
+    fs::write(directory.join("padding"), vec![7_u8; 1_200_000]).map_err(failed)?;
     fs::write(directory.join("empty"), b"").map_err(failed)
 }
 
 fn read_state(directory: &Path) -> Result<State, StateMachineError> {
     let mut file = Bytes::from(fs::read(directory.join("state")).map_err(failed)?);
-    if fs::read(directory.join("ballast")).map_err(failed)? != vec![7_u8; 1_200_000] {
-        return Err(failed("the ballast was damaged"));
+    if fs::read(directory.join("padding")).map_err(failed)? != vec![7_u8; 1_200_000] {
+        return Err(failed("the padding was damaged"));
     }
     let mut read = || {
         let length = file.try_get_u64().map_err(failed)? as usize;
         if length <= file.len() {
             Ok(file.split_to(length))
         } else {
-            Err(failed("a part is cut off"))
+            Err(failed("the snapshot is truncated"))
         }
     };
     let mut position = read()?;
@@ -168,7 +167,7 @@ impl StateMachine for Toy {
         while self.is_blocked.load(Ordering::Relaxed) {
             std::thread::sleep(Duration::from_millis(1));
         }
-        self.largest_chunk.fetch_max(entries.len() as u64, Ordering::Relaxed);
+        self.largest_batch.fetch_max(entries.len() as u64, Ordering::Relaxed);
         let mut memberships = memberships.into_iter();
         for entry in entries {
             let mut state = self.state.lock();
@@ -189,7 +188,8 @@ impl StateMachine for Toy {
                     state.commands.push(command);
                 }
                 EntryPayload::Membership(command) => {
-                    state.applied.membership = memberships.next().expect("one for each");
+                    state.applied.membership =
+                        memberships.next().expect("one membership per entry");
                     if let Some(id) = command.strip_prefix(b"remove ") {
                         let id = std::str::from_utf8(id).expect("a number");
                         state.removed.insert(id.parse().expect("a number"));
@@ -228,12 +228,12 @@ impl StateMachine for Toy {
         applied: AppliedState,
     ) -> Result<(), StateMachineError> {
         let state = read_state(directory)?;
-        assert_eq!(state.applied, applied, "the snapshot is what it says");
-        // Move it, because the transport deletes the incoming directory.
+        assert_eq!(state.applied, applied, "the snapshot matches its metadata");
+        // Move the snapshot, because the transport deletes the incoming directory.
         let retained = self.fresh_directory()?;
         fs::remove_dir(&retained).map_err(failed)?;
         fs::rename(directory, &retained).map_err(failed)?;
-        if !self.forgets_installed.load(Ordering::Relaxed) {
+        if !self.discards_installed.load(Ordering::Relaxed) {
             self.make_current(&retained, applied)?;
         }
         *self.state.lock() = state;

@@ -1,8 +1,6 @@
-//! The JSON gateway: etcd's API as HTTP and JSON under `/v3/`, byte for byte as etcd's grpc-gateway
-//! responds.
+//! The JSON gateway: etcd's API as HTTP and JSON under `/v3/`. Responses match etcd's grpc-gateway byte for byte.
 //!
-//! A request becomes a call of our own gRPC services inside this process, with the credentials that
-//! its headers carry. Nothing here interprets a call.
+//! Each request is translated into an in-process gRPC call, with the credentials from its headers.
 //!
 //! * `routes`: the mapping from paths to RPCs.
 //! * `transcode`: JSON to protobuf and back.
@@ -25,7 +23,7 @@ use http::{header, request};
 use http_body_util::{BodyExt, Full, StreamBody};
 use metastore_grpc::connection::ClientAddress;
 use metastore_grpc::frame::{PLAIN, framed};
-use metastore_grpc::in_process::{Callee, Caller, Responses, streamed};
+use metastore_grpc::in_process::{Caller, LocalService, Responses, streamed};
 use metastore_grpc::{CallType, RequestBody, ResponseBody};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tonic::{Code, Status};
@@ -43,9 +41,9 @@ pub const BETA_PREFIX: &str = "/v3beta/";
 const METADATA_PREFIX: &str = "grpc-metadata-";
 const TIMEOUT_HEADER: &str = "grpc-timeout";
 const CALL_CONTENT_TYPE: HeaderName = HeaderName::from_static("grpc-metadata-content-type");
-/// A shorter timeout expires before etcd's gateway has called its own server.
+/// Shorter timeouts fail immediately, because in etcd they expire before the gateway reaches the gRPC server.
 const TIMEOUT_MIN: Duration = Duration::from_micros(50);
-/// How much larger than its message a JSON body may be. Base64 alone adds a third.
+/// The size limit of a JSON body, as a multiple of the protobuf message limit. Base64 alone adds a third.
 const JSON_OVERHEAD_FACTOR: usize = 2;
 /// Allowance for the field names and punctuation of a small message.
 const JSON_OVERHEAD_BYTES: usize = 64 * 1024;
@@ -56,8 +54,8 @@ const ONE_CHUNK_BYTES_MAX: usize = 2048;
 ///
 /// ```no_run
 /// # use metastore_gateway::{Limits, json::Gateway};
-/// # use metastore_grpc::{RequestBody, in_process::Callee};
-/// # async fn example(services: impl Callee, limits: Limits, request: http::Request<RequestBody>) {
+/// # use metastore_grpc::{RequestBody, in_process::LocalService};
+/// # async fn example(services: impl LocalService, limits: Limits, request: http::Request<RequestBody>) {
 /// let response = Gateway::new(services, limits, 100).call(request).await;
 /// # }
 /// ```
@@ -70,7 +68,7 @@ pub struct Gateway<S> {
     streams: Arc<Semaphore>,
 }
 
-impl<S: Callee> Gateway<S> {
+impl<S: LocalService> Gateway<S> {
     /// Creates a gateway to `services` with at most `streams_max` concurrent calls.
     pub fn new(services: S, limits: Limits, streams_max: usize) -> Self {
         Self { services, limits, streams: Arc::new(Semaphore::new(streams_max)) }
@@ -82,7 +80,7 @@ impl<S: Callee> Gateway<S> {
         let result: BoxFuture<'_, _> = Box::pin(self.handle(request));
         match result.await {
             Ok(response) => response,
-            Err(status) => failure(&status),
+            Err(status) => error_response(&status),
         }
     }
 
@@ -102,14 +100,14 @@ impl<S: Callee> Gateway<S> {
         let route = match find_route(&parts) {
             Ok(route) => route,
             Err(status) => {
-                body.discard_announced().await;
+                body.drain_if_small().await;
                 return Err(status);
             }
         };
         let deadline_exceeded = || Status::deadline_exceeded("context deadline exceeded");
         let deadline = timeout(&parts.headers)?;
         if deadline.is_some_and(|limit| limit < TIMEOUT_MIN) {
-            body.discard_announced().await;
+            body.drain_if_small().await;
             return Err(deadline_exceeded());
         }
         let call = self.run(route, &parts, body);
@@ -134,17 +132,17 @@ impl<S: Callee> Gateway<S> {
         }
         let caller = Caller::new(self.services.clone(), metadata(&parts.headers), extensions);
         if route.rpc.call_type() == CallType::BidiStream {
-            let stream = self.stream().await;
-            let (requests, malformed) = self.messages(route, body);
+            let permit = self.acquire_permit().await;
+            let (requests, decode_error) = self.messages(route, body);
             let responses = caller.call(route.rpc.path(), streamed(requests)).await;
-            return Ok(lines(route, responses, Some(malformed), stream).await);
+            return Ok(stream_lines(route, responses, Some(decode_error), permit).await);
         }
         let message = self.read_message(route, parts, body).await?;
-        let stream = self.stream().await;
+        let permit = self.acquire_permit().await;
         let body = tonic::body::Body::new(Full::new(framed(PLAIN, &message)));
         let mut responses = caller.call(route.rpc.path(), body).await;
         if route.rpc.call_type() == CallType::ServerStream {
-            return Ok(lines(route, responses, None, stream).await);
+            return Ok(stream_lines(route, responses, None, permit).await);
         }
         let mut json = String::new();
         let result = responses.single_message().await?;
@@ -154,8 +152,7 @@ impl<S: Callee> Gateway<S> {
         Ok(response)
     }
 
-    /// Waits for a permit to make a call.
-    async fn stream(&self) -> Option<OwnedSemaphorePermit> {
+    async fn acquire_permit(&self) -> Option<OwnedSemaphorePermit> {
         let streams = Arc::clone(&self.streams);
         // The semaphore is never closed.
         streams.acquire_owned().await.ok()
@@ -184,7 +181,7 @@ impl<S: Callee> Gateway<S> {
             .get(header::CONTENT_LENGTH)
             .and_then(|value| value.to_str().ok()?.parse::<usize>().ok());
         if content_length.is_some_and(|length| length > self.json_bytes_max()) {
-            body.discard().await;
+            body.drain().await;
             return Err(self.too_large(content_length.unwrap_or_default()));
         }
         let next = |buffer: &mut JsonReader| {
@@ -197,7 +194,7 @@ impl<S: Callee> Gateway<S> {
             let frame = frame.map_err(|error| Status::cancelled(error.to_string()))?;
             buffer.push(frame.data_ref().map_or(&[][..], |data| &data[..]));
             if buffer.len() > self.json_bytes_max() {
-                let length = buffer.len() + body.discard().await;
+                let length = buffer.len() + body.drain().await;
                 return Err(self.too_large(length));
             }
             if is_open_ended && let Some(message) = next(&mut buffer)? {
@@ -218,7 +215,7 @@ impl<S: Callee> Gateway<S> {
         route: &'static Route,
         mut body: RequestBody,
     ) -> (impl Stream<Item = Bytes> + Send + 'static, oneshot::Receiver<Status>) {
-        let (report, malformed) = oneshot::channel();
+        let (error_sender, decode_error) = oneshot::channel();
         let gateway = self.clone();
         let messages = async_stream::stream! {
             let mut buffer = JsonReader::default();
@@ -248,9 +245,9 @@ impl<S: Callee> Gateway<S> {
                 }
             };
             // The receiver is gone when the responses have ended.
-            let _ = report.send(failure);
+            let _ = error_sender.send(failure);
         };
-        (messages, malformed)
+        (messages, decode_error)
     }
 }
 
@@ -281,7 +278,7 @@ fn timeout(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
     }
     let parsed = text.char_indices().next_back().and_then(|(at, unit)| {
         let number: i64 = text[..at].parse().ok()?;
-        // Go's zero means no time limit; a negative one has already expired.
+        // Zero and negative values mean no timeout.
         let number = u64::try_from(number).unwrap_or_default();
         Some(match unit {
             'H' => Duration::from_secs(number.saturating_mul(3600)),
@@ -300,8 +297,7 @@ fn timeout(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
     }
 }
 
-/// The metadata that a request's headers carry: `Authorization`, and `Grpc-Metadata-…` without its
-/// prefix.
+/// Extracts gRPC metadata from the `Authorization` and `Grpc-Metadata-*` headers, stripping the prefix.
 fn metadata(headers: &HeaderMap) -> HeaderMap {
     let mut metadata = HeaderMap::new();
     for (name, value) in headers {
@@ -374,7 +370,7 @@ fn status_json(status: &Status) -> String {
     json
 }
 
-fn failure(status: &Status) -> Response<ResponseBody> {
+fn error_response(status: &Status) -> Response<ResponseBody> {
     let mut response = json_response(http_status(status.code()), status_json(status));
     if status.code() == Code::Unauthenticated
         && let Ok(value) = HeaderValue::from_str(status.message())
@@ -395,9 +391,9 @@ fn result_line(route: &Route, message: Bytes) -> Result<Bytes, Status> {
     Ok(format!("{{\"result\":{}}}\n", transcode::escape_for_html(&json)).into())
 }
 
-/// Splits a line into the chunks that etcd sends: the end of a long line is a chunk of its own.
+/// Splits a line into the chunks that etcd sends: a long line's trailing newline is a separate chunk.
 ///
-/// nginx holds back the end of a chunk that does not fit into one of its buffers, until something follows.
+/// This makes nginx flush: it buffers the tail of a large chunk until more data arrives.
 fn chunks(mut line: Bytes) -> impl Iterator<Item = Bytes> {
     let end = (line.len() > ONE_CHUNK_BYTES_MAX).then(|| line.split_off(line.len() - 1));
     std::iter::once(line).chain(end)
@@ -405,30 +401,30 @@ fn chunks(mut line: Bytes) -> impl Iterator<Item = Bytes> {
 
 /// Streams the responses of a call as one line each, followed by a line for an error.
 ///
-/// The HTTP status is that of the first line, so this waits for it.
-async fn lines(
+/// Waits for the first response, because that determines the HTTP status.
+async fn stream_lines(
     route: &'static Route,
     responses: Responses,
-    malformed: Option<oneshot::Receiver<Status>>,
-    stream: Option<OwnedSemaphorePermit>,
+    decode_error: Option<oneshot::Receiver<Status>>,
+    permit: Option<OwnedSemaphorePermit>,
 ) -> Response<ResponseBody> {
-    let malformed = async move {
+    let decode_error = async move {
         // There is no error without a request stream, or if it ended cleanly.
-        match malformed {
-            Some(malformed) => malformed.await.ok(),
+        match decode_error {
+            Some(decode_error) => decode_error.await.ok(),
             None => None,
         }
     };
     let mut lines = Box::pin(async_stream::stream! {
         // Holds the permit until the last line is sent or the client disconnects.
-        let _stream = stream;
-        let malformed = malformed.fuse();
-        tokio::pin!(malformed);
+        let _permit = permit;
+        let decode_error = decode_error.fuse();
+        tokio::pin!(decode_error);
         let mut responses = responses;
         loop {
             let result = tokio::select! {
                 biased;
-                Some(status) = &mut malformed, if !malformed.is_terminated() => Some(Err(status)),
+                Some(status) = &mut decode_error, if !decode_error.is_terminated() => Some(Err(status)),
                 result = responses.next() => result,
             };
             match result.map(|result| result.and_then(|message| result_line(route, message))) {
@@ -439,8 +435,8 @@ async fn lines(
                 }
                 None => {
                     // The service ends when its request stream does, so a decoding error is known by now.
-                    if !malformed.is_terminated()
-                        && let Some(Some(status)) = malformed.now_or_never()
+                    if !decode_error.is_terminated()
+                        && let Some(Some(status)) = decode_error.now_or_never()
                     {
                         yield Err(status);
                     }
@@ -474,5 +470,5 @@ async fn lines(
 /// Checks that a body for the route with this index is rejected or round-trips.
 #[cfg(feature = "fuzzing")]
 pub fn fuzz_json(route: usize, body: &[u8]) {
-    transcode::assert_round_trips(routes::numbered_input(route), body);
+    transcode::assert_round_trips(routes::nth_request_type(route), body);
 }

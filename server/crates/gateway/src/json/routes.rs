@@ -7,18 +7,18 @@ use metastore_grpc::{Rpc, rpc};
 use metastore_proto::descriptors;
 use prost_reflect::MessageDescriptor;
 
-/// Target of a path.
+/// The RPC that a path maps to, with its message types.
 #[derive(Clone, Debug)]
 pub struct Route {
     /// The RPC.
     pub rpc: &'static Rpc,
-    /// The request.
+    /// The request type.
     pub input: MessageDescriptor,
-    /// The response.
+    /// The response type.
     pub output: MessageDescriptor,
 }
 
-static TABLE: LazyLock<HashMap<&'static str, Route>> = LazyLock::new(|| {
+static ROUTES: LazyLock<HashMap<&'static str, Route>> = LazyLock::new(|| {
     let mut table = HashMap::new();
     for rpc in rpc::ALL {
         for path in rpc.json_paths() {
@@ -30,15 +30,15 @@ static TABLE: LazyLock<HashMap<&'static str, Route>> = LazyLock::new(|| {
     table
 });
 
-/// Finds the target of `path`.
+/// Finds the route for `path`.
 pub fn find(path: &str) -> Option<&'static Route> {
-    TABLE.get(path)
+    ROUTES.get(path)
 }
 
 /// Returns the request type of the path with this index, modulo the number of paths.
 #[cfg(feature = "fuzzing")]
-pub fn numbered_input(number: usize) -> &'static MessageDescriptor {
+pub fn nth_request_type(index: usize) -> &'static MessageDescriptor {
     let mut paths = rpc::ALL.iter().flat_map(|rpc| rpc.json_paths()).cycle();
-    let path = paths.nth(number).expect("the gateway has paths");
+    let path = paths.nth(index).expect("the gateway has paths");
     &find(path).expect("every path has a route").input
 }

@@ -1,4 +1,4 @@
-//! JSON to protobuf and back, by the descriptors of the messages, as in etcd's gateway: field names are
+//! Converts between JSON and protobuf using message descriptors. As in etcd's gateway, field names are
 //! those of the `.proto` files, defaults are omitted, and unknown fields are ignored.
 
 use std::fmt::Write as _;
@@ -42,7 +42,7 @@ impl JsonReader {
     /// Takes the first value and encodes it as a message. Returns `None` if it is incomplete.
     ///
     /// # Errors
-    /// The bytes are not JSON, or not a message of this type. The text has the position, and is meant for the client.
+    /// The bytes are not JSON, or not a message of this type. Return the error text to the client.
     pub(super) fn next_message(
         &mut self,
         descriptor: &MessageDescriptor,
@@ -96,9 +96,6 @@ impl JsonReader {
     }
 
     /// Checks that a body ended after a whole value.
-    ///
-    /// # Errors
-    /// The body ended inside a value.
     pub(super) fn check_end(&self) -> Result<(), String> {
         if self.bytes.iter().all(u8::is_ascii_whitespace) {
             Ok(())
@@ -125,7 +122,7 @@ pub fn decode(
 /// Formats an encoded message for a log, with protobuf's JSON names. Secrets and stored values are redacted.
 ///
 /// # Errors
-/// If the bytes are not a message of this type.
+/// [`prost::DecodeError`] if the bytes are not a message of this type. Do not log them raw: they may hold secrets.
 pub fn decode_for_log(
     message: Bytes,
     descriptor: &MessageDescriptor,
@@ -145,7 +142,7 @@ enum Style {
     Log,
 }
 
-fn write_secret(value: &Value, out: &mut String) {
+fn write_redacted(value: &Value, out: &mut String) {
     let placeholder = match value {
         Value::Bytes(value) => format!("({} bytes)", value.len()),
         _ => "(removed)".to_owned(),
@@ -156,7 +153,7 @@ fn write_secret(value: &Value, out: &mut String) {
 fn write_message(message: &DynamicMessage, style: Style, out: &mut String) {
     out.push('{');
     let mut first = true;
-    // In the order of the `.proto` file, as Go writes them.
+    // In the order of the `.proto` file, as Go's protojson writes them.
     for field in message.descriptor().fields() {
         if !message.has_field(&field) {
             continue;
@@ -170,7 +167,7 @@ fn write_message(message: &DynamicMessage, style: Style, out: &mut String) {
         }
         out.push(':');
         if style == Style::Log && is_secret(&field) {
-            write_secret(message.get_field(&field).as_ref(), out);
+            write_redacted(message.get_field(&field).as_ref(), out);
             continue;
         }
         match message.get_field(&field).as_ref() {
@@ -275,7 +272,7 @@ pub fn assert_round_trips(descriptor: &MessageDescriptor, body: &[u8]) {
     let mut body = buffer(body);
     while let Ok(Some(bytes)) = body.next_message(descriptor) {
         let mut first = String::new();
-        // It exceeds protobuf's nesting limit.
+        // Skip messages that exceed protobuf's nesting limit.
         if decode(bytes.into(), descriptor, &mut first).is_err() {
             continue;
         }
@@ -304,7 +301,6 @@ mod tests {
         Ok(out)
     }
 
-    /// Any input is either rejected, or yields a message that round-trips through JSON.
     #[test]
     fn mutated_json_is_rejected_or_round_trips() {
         let corpus: [(&str, &[u8]); 7] = [
@@ -337,7 +333,7 @@ mod tests {
                 br#"{"TTL":"1e3","ID":1.0E2,"unknown":[{"a":[1,2,{}]},null,true,-0.5e-7]}"#,
             ),
         ];
-        let words: [&[u8]; 20] = [
+        let dictionary: [&[u8]; 20] = [
             b"null",
             b"true",
             b"\"\"",
@@ -363,7 +359,7 @@ mod tests {
             let descriptor = message(name);
             let bodies = corpus.iter().map(|(_, json)| *json);
             let seeds: Vec<&[u8]> = [json].into_iter().chain(bodies).collect();
-            metastore_mutations::mutated(&seeds, &words, |body| {
+            metastore_mutations::mutated(&seeds, &dictionary, |body| {
                 assert_round_trips(&descriptor, body);
             });
         }
@@ -453,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_taken_one_by_one_and_only_when_they_are_complete() {
+    fn reader_yields_only_complete_values() {
         let descriptor = message("etcdserverpb.RangeRequest");
         let mut body = buffer(b" {\"limit\":1}\n{} {\"li");
         assert_eq!(body.next_message(&descriptor), Ok(Some(vec![0x18, 1])));
@@ -475,11 +471,11 @@ mod tests {
             r#""text""#,
         ];
         let descriptor = message("etcdserverpb.RangeRequest");
-        let read = |pieces: &mut dyn Iterator<Item = &[u8]>| {
+        let read = |parts: &mut dyn Iterator<Item = &[u8]>| {
             let mut body = JsonReader::default();
             let mut messages = Vec::new();
-            for piece in pieces {
-                body.push(piece);
+            for part in parts {
+                body.push(part);
                 while let Some(message) = body.next_message(&descriptor)? {
                     messages.push(message);
                 }
@@ -500,7 +496,7 @@ mod tests {
         let descriptor = message("etcdserverpb.WatchRequest");
         let mut body = buffer(br#"{"create_request":{"key":""#);
         body.push(&vec![b'Y'; 4 << 20]);
-        // Milliseconds if each byte is read once, and hours if each push reads all of them again.
+        // This takes milliseconds if each byte is scanned once, and hours if each push rescans the buffer.
         let started = Instant::now();
         for _ in 0..100_000 {
             body.push(b"Y");

@@ -1,4 +1,4 @@
-//! Websocket transport, as in etcd: each client message is a line of the request body, and each response line a message.
+//! Websocket transport, as in etcd: each websocket message carries one line of the request or response body.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -9,7 +9,8 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header
 use http_body_util::BodyExt;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
-use metastore_grpc::in_process::{Callee, streamed};
+use metastore_grpc::connection::ClientAddress;
+use metastore_grpc::in_process::{LocalService, streamed};
 use metastore_grpc::{RequestBody, ResponseBody};
 use sha1::{Digest, Sha1};
 use tokio::sync::mpsc;
@@ -20,7 +21,7 @@ use tokio_tungstenite::tungstenite::protocol::{Message, Role, WebSocketConfig};
 use super::Gateway;
 
 /// The RFC 6455 GUID that is appended to the key to compute `Sec-WebSocket-Accept`.
-const KEY_SUFFIX: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
+const WEBSOCKET_GUID: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 /// Capacity of the queue of client messages. When it is full, the client gets backpressure.
 const MESSAGE_QUEUE_CAPACITY: usize = 16;
 /// The cookie that may hold a token.
@@ -30,7 +31,7 @@ const TOKEN_COOKIE: &str = "token";
 #[derive(Clone, Copy, Debug)]
 pub struct OpenEnded;
 
-fn has_token(headers: &HeaderMap, name: header::HeaderName, expected: &str) -> bool {
+fn header_has(headers: &HeaderMap, name: header::HeaderName, expected: &str) -> bool {
     headers
         .get_all(name)
         .iter()
@@ -41,8 +42,8 @@ fn has_token(headers: &HeaderMap, name: header::HeaderName, expected: &str) -> b
 
 /// Whether the client requests a websocket upgrade.
 pub fn is_upgrade(headers: &HeaderMap) -> bool {
-    has_token(headers, header::CONNECTION, "upgrade")
-        && has_token(headers, header::UPGRADE, "websocket")
+    header_has(headers, header::CONNECTION, "upgrade")
+        && header_has(headers, header::UPGRADE, "websocket")
 }
 
 fn rejected(status: StatusCode, text: &'static str) -> Response<ResponseBody> {
@@ -56,14 +57,14 @@ fn rejected(status: StatusCode, text: &'static str) -> Response<ResponseBody> {
 }
 
 /// Accepts the websocket and serves it in the background.
-pub fn upgrade<S: Callee>(
+pub fn upgrade<S: LocalService>(
     gateway: Gateway<S>,
     mut request: Request<RequestBody>,
 ) -> Response<ResponseBody> {
     if request.method() != Method::GET {
         return rejected(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
     }
-    if !has_token(request.headers(), header::SEC_WEBSOCKET_VERSION, "13") {
+    if !header_has(request.headers(), header::SEC_WEBSOCKET_VERSION, "13") {
         return rejected(StatusCode::BAD_REQUEST, "Bad Request\n");
     }
     let key = request
@@ -73,9 +74,9 @@ pub fn upgrade<S: Callee>(
     let Some(key) = key else {
         return rejected(StatusCode::BAD_REQUEST, "Bad Request\n");
     };
-    let accept = Sha1::new().chain_update(key.as_bytes()).chain_update(KEY_SUFFIX).finalize();
+    let accept = Sha1::new().chain_update(key.as_bytes()).chain_update(WEBSOCKET_GUID).finalize();
     let accept = STANDARD.encode(accept);
-    let protocol = request
+    let uses_bearer_protocol = request
         .headers()
         .get(header::SEC_WEBSOCKET_PROTOCOL)
         .is_some_and(|protocol| protocol.as_bytes().starts_with(b"Bearer"));
@@ -95,7 +96,7 @@ pub fn upgrade<S: Callee>(
     if let Ok(accept) = accept.parse() {
         headers.insert(header::SEC_WEBSOCKET_ACCEPT, accept);
     }
-    if protocol {
+    if uses_bearer_protocol {
         headers.insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static("Bearer"));
     }
     response
@@ -107,6 +108,9 @@ fn inner_request(request: &Request<RequestBody>) -> Request<()> {
     *inner.method_mut() = Method::POST;
     *inner.uri_mut() = request.uri().clone();
     inner.extensions_mut().insert(OpenEnded);
+    if let Some(address) = request.extensions().get::<ClientAddress>() {
+        inner.extensions_mut().insert(*address);
+    }
     let headers = request.headers();
     let protocol = headers
         .get(header::SEC_WEBSOCKET_PROTOCOL)
@@ -132,7 +136,7 @@ fn inner_request(request: &Request<RequestBody>) -> Request<()> {
 
 type Socket = WebSocketStream<TokioIo<Upgraded>>;
 
-async fn serve<S: Callee>(gateway: Gateway<S>, call: Request<()>, upgraded: Upgraded) {
+async fn serve<S: LocalService>(gateway: Gateway<S>, call: Request<()>, upgraded: Upgraded) {
     let limit = gateway.json_bytes_max();
     let config =
         WebSocketConfig::default().max_message_size(Some(limit)).max_frame_size(Some(limit));

@@ -1,6 +1,6 @@
 //! `If-Match` and `If-None-Match`: entity tags are revisions.
 //!
-//! The tag of a key is the revision of its last change in quotes; a key that does not exist has `"0"`,
+//! A key's ETag is its quoted mod revision. A missing key has the ETag `"0"`,
 //! so that a client can express "only if it does not exist" in either header.
 
 use bytes::Bytes;
@@ -19,7 +19,11 @@ enum Tags {
 }
 
 impl Tags {
-    fn read(headers: &HeaderMap, name: &HeaderName, weak: bool) -> Result<Option<Self>, Problem> {
+    fn parse(
+        headers: &HeaderMap,
+        name: &HeaderName,
+        allows_weak: bool,
+    ) -> Result<Option<Self>, Problem> {
         let mut revisions = Vec::new();
         let mut is_present = false;
         for value in headers.get_all(name) {
@@ -30,8 +34,8 @@ impl Tags {
             }
             for tag in text.split(',') {
                 let tag = tag.trim();
-                let strong = tag.strip_prefix("W/");
-                let quoted = strong
+                let weak_tag = tag.strip_prefix("W/");
+                let unquoted = weak_tag
                     .unwrap_or(tag)
                     .strip_prefix('"')
                     .and_then(|tag| tag.strip_suffix('"'))
@@ -41,10 +45,10 @@ impl Tags {
                         ))
                     })?;
                 // A weak tag never matches in a strong comparison.
-                if strong.is_some() && !weak {
+                if weak_tag.is_some() && !allows_weak {
                     continue;
                 }
-                revisions.extend(quoted.parse::<i64>().ok().filter(|number| *number >= 0));
+                revisions.extend(unquoted.parse::<i64>().ok().filter(|number| *number >= 0));
             }
         }
         Ok(is_present.then_some(Self::Revisions(revisions)))
@@ -58,7 +62,7 @@ impl Tags {
     }
 }
 
-/// The conditions of one request.
+/// The HTTP preconditions of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Conditions {
     if_match: Option<Tags>,
@@ -70,14 +74,14 @@ impl Conditions {
     ///
     /// # Errors
     /// 400 if a value is not an entity tag.
-    pub fn read(headers: &HeaderMap) -> Result<Self, Problem> {
+    pub fn parse(headers: &HeaderMap) -> Result<Self, Problem> {
         Ok(Self {
-            if_match: Tags::read(headers, &header::IF_MATCH, false)?,
-            if_none_match: Tags::read(headers, &header::IF_NONE_MATCH, true)?,
+            if_match: Tags::parse(headers, &header::IF_MATCH, false)?,
+            if_none_match: Tags::parse(headers, &header::IF_NONE_MATCH, true)?,
         })
     }
 
-    /// Whether there are none.
+    /// Whether the request is unconditional.
     pub fn is_empty(&self) -> bool {
         self.if_match.is_none() && self.if_none_match.is_none()
     }
@@ -98,8 +102,7 @@ impl Conditions {
         matches!(&self.if_match, Some(Tags::Revisions(revisions)) if revisions.len() != 1)
     }
 
-    /// Returns the comparisons that enforce the conditions. `read_revision` comes from the preceding read, if one was
-    /// needed.
+    /// Returns the comparisons that enforce the conditions. Pass the key's mod revision if [`Self::needs_read`].
     pub fn compares(&self, key: &Bytes, read_revision: Option<i64>) -> Vec<Compare> {
         let mut compares = Vec::new();
         match (&self.if_match, read_revision) {
@@ -144,20 +147,20 @@ pub fn entity_tag(revision: i64) -> HeaderValue {
 mod tests {
     use super::*;
 
-    fn read(name: HeaderName, value: &'static str) -> Result<Conditions, Problem> {
+    fn parse(name: HeaderName, value: &'static str) -> Result<Conditions, Problem> {
         let headers = [(name, HeaderValue::from_static(value))];
-        Conditions::read(&headers.into_iter().collect())
+        Conditions::parse(&headers.into_iter().collect())
     }
 
     #[test]
     fn tags_are_compared_strongly_for_writes_and_weakly_for_reads() {
-        let conditions = read(header::IF_MATCH, "\"5\", W/\"7\"").expect("valid");
+        let conditions = parse(header::IF_MATCH, "\"5\", W/\"7\"").expect("valid");
         assert!(!conditions.if_match_fails(5));
         assert!(conditions.if_match_fails(7), "a weak tag");
-        let conditions = read(header::IF_NONE_MATCH, "W/\"7\",\"other\"").expect("valid");
+        let conditions = parse(header::IF_NONE_MATCH, "W/\"7\",\"other\"").expect("valid");
         assert!(conditions.is_not_modified(7) && !conditions.is_not_modified(0));
-        let conditions = read(header::IF_MATCH, "*").expect("valid");
+        let conditions = parse(header::IF_MATCH, "*").expect("valid");
         assert!(conditions.if_match_fails(0) && !conditions.if_match_fails(1));
-        assert!(read(header::IF_MATCH, "5").is_err());
+        assert!(parse(header::IF_MATCH, "5").is_err());
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Response, StatusCode, header};
 use http_body_util::StreamBody;
-use metastore_grpc::in_process::{Callee, Responses, one_message};
+use metastore_grpc::in_process::{LocalService, Responses, one_message};
 use metastore_grpc::{ResponseBody, rpc};
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::{
@@ -17,14 +17,13 @@ use prost::Message;
 use serde_json::{Value, json};
 use tonic::Status;
 
-use super::list::item;
+use super::list::kv_to_json;
 use super::problem::Problem;
 use super::query::Query;
-use super::{Exchange, Outcome, decode_pair, set_revision};
+use super::{HandlerResult, RequestContext, decode_pair, set_revision};
 
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
-/// A comment line. It follows each event, because nginx holds back the end of a chunk that does not
-/// fit into one of its buffers until something follows.
+/// An SSE comment. Sent after each event, because nginx buffers the tail of a large chunk until more data arrives.
 const COMMENT: &[u8] = b": \n\n";
 /// An idle stream sends a comment at this interval, so that proxies keep it open and a dead client is detected.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(15);
@@ -62,7 +61,7 @@ fn cancel_status(reason: String) -> Status {
     }
 }
 
-impl<S: Callee> Exchange<S> {
+impl<S: LocalService> RequestContext<S> {
     pub(super) async fn watch(&self, key: Bytes, range_end: Bytes, start_revision: i64) -> Watch {
         let request = WatchRequest::create(WatchCreateRequest {
             key,
@@ -77,7 +76,7 @@ impl<S: Callee> Exchange<S> {
     /// The last revision that the client has seen.
     fn last_revision(&self, query: &Query) -> Result<Option<i64>, Problem> {
         match self.parts.headers.get(LAST_EVENT_ID) {
-            // A browser that has seen no event sends an empty one.
+            // A browser that has seen no event sends an empty header.
             Some(id) if !id.is_empty() => id
                 .to_str()
                 .ok()
@@ -89,18 +88,23 @@ impl<S: Callee> Exchange<S> {
         }
     }
 
-    pub(super) async fn events(&self, key: Bytes, range_end: Bytes, query: &Query) -> Outcome {
+    pub(super) async fn events(
+        &self,
+        key: Bytes,
+        range_end: Bytes,
+        query: &Query,
+    ) -> HandlerResult {
         let last_revision = self.last_revision(query)?;
-        if let Some(last_revision) = last_revision {
-            self.check_not_compacted(&key, &range_end, last_revision + 1).await?;
+        let start = last_revision.map_or(0, |last_revision| last_revision.saturating_add(1));
+        if start > 0 {
+            self.check_not_compacted(&key, &range_end, start).await?;
         }
-        let start = last_revision.map_or(0, |last_revision| last_revision + 1);
         let mut watch = self.watch(key, range_end, start).await;
         let created = watch.next_response().await?.ok_or_else(|| {
             Problem::new(StatusCode::SERVICE_UNAVAILABLE, "the member is stopping")
         })?;
         let current = created.header.map_or(0, |header| header.revision);
-        // Later changes follow this event; a client that reconnects continues from here.
+        // This event's ID lets a client resume even if it disconnects before the first change.
         let ready =
             event("ready", Some(last_revision.unwrap_or(current)), &json!({ "revision": current }));
         let chunks = async_stream::stream! {
@@ -109,7 +113,7 @@ impl<S: Callee> Exchange<S> {
                 yield Bytes::from_static(COMMENT);
                 match tokio::time::timeout(HEARTBEAT_INTERVAL, watch.next_response()).await {
                     Err(_) => {}
-                    Ok(Ok(Some(response))) => match changes(&response) {
+                    Ok(Ok(Some(response))) => match encode_events(&response) {
                         Ok(changes) => yield changes,
                         Err(_) => return,
                     },
@@ -155,9 +159,8 @@ impl<S: Callee> Exchange<S> {
     }
 }
 
-/// The events of one response. Only the last of a revision carries its id: a client that lost the
-/// connection in between gets the whole revision again.
-fn changes(response: &WatchResponse) -> Result<Bytes, Problem> {
+/// Only the last event of a revision has an ID, so a client that disconnects mid-revision gets all its events again.
+fn encode_events(response: &WatchResponse) -> Result<Bytes, Problem> {
     let mut pairs = Vec::with_capacity(response.events.len());
     for event in &response.events {
         let pair = event.kv.as_ref().map(decode_pair).transpose()?;
@@ -174,7 +177,7 @@ fn changes(response: &WatchResponse) -> Result<Bytes, Problem> {
             });
             event("delete", id, &deleted)
         } else {
-            event("put", id, &item(pair, true))
+            event("put", id, &kv_to_json(pair, true))
         };
         text.extend_from_slice(&chunk);
     }

@@ -1,10 +1,10 @@
-//! One key: GET, HEAD, PUT, DELETE.
+//! Handlers for GET, HEAD, PUT and DELETE on a single key.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
-use metastore_grpc::in_process::Callee;
+use metastore_grpc::in_process::LocalService;
 use metastore_grpc::{RequestBody, ResponseBody, rpc};
 use metastore_proto::KeyValue;
 use metastore_proto::etcdserverpb::{
@@ -18,7 +18,7 @@ use tonic::Code;
 use super::conditions::{Conditions, compare_mod, entity_tag};
 use super::problem::Problem;
 use super::query::Query;
-use super::{Exchange, Outcome, decode_pair, empty, set_number, set_revision};
+use super::{HandlerResult, RequestContext, decode_pair, empty, set_number, set_revision};
 
 /// Maximum duration of a long poll. Proxies close idle connections soon after this.
 const WAIT_SECONDS_MAX: i64 = 300;
@@ -32,43 +32,42 @@ struct KeyState {
 }
 
 impl KeyState {
-    /// The revision of the last change; 0 for a key that does not exist.
+    /// The mod revision, or 0 for a key that does not exist.
     fn revision(&self) -> i64 {
         self.pair.as_ref().map_or(0, |pair| pair.mod_revision)
     }
 }
 
-/// The lease of a write.
-struct WriteLease {
+struct PutLease {
     lease: i64,
     /// The TTL, if the lease was granted just for this write.
     granted_ttl_seconds: Option<i64>,
 }
 
-impl<S: Callee> Exchange<S> {
-    pub(super) async fn key(&self, key: Bytes, body: RequestBody) -> Outcome {
-        self.allow(&[Method::GET, Method::HEAD, Method::PUT, Method::DELETE])?;
+impl<S: LocalService> RequestContext<S> {
+    pub(super) async fn key(&self, key: Bytes, body: RequestBody) -> HandlerResult {
+        self.check_method(&[Method::GET, Method::HEAD, Method::PUT, Method::DELETE])?;
         match self.parts.method {
             Method::PUT => self.put(key, body).await,
             Method::DELETE => self.delete(key).await,
             _ if self.wants_events() => {
-                let query = Query::read(&self.parts.uri, &["since"])?;
+                let query = Query::parse(&self.parts.uri, &["since"])?;
                 self.events(key, Bytes::new(), &query).await
             }
             _ => self.get(key).await,
         }
     }
 
-    async fn get(&self, key: Bytes) -> Outcome {
-        let query = Query::read(&self.parts.uri, &["revision", "serializable", "wait"])?;
-        let conditions = Conditions::read(&self.parts.headers)?;
+    async fn get(&self, key: Bytes) -> HandlerResult {
+        let query = Query::parse(&self.parts.uri, &["revision", "serializable", "wait"])?;
+        let conditions = Conditions::parse(&self.parts.headers)?;
         let request = RangeRequest {
             key: key.clone(),
             revision: query.integer("revision", 0)?.unwrap_or(0),
             serializable: query.flag("serializable")?,
             ..Default::default()
         };
-        let wait = self.wait(&query)?;
+        let wait = self.wait_seconds(&query)?;
         let mut state = self.read(&request).await?;
         if let Some(seconds) = wait
             && conditions.is_not_modified(state.revision())
@@ -83,7 +82,7 @@ impl<S: Callee> Exchange<S> {
             empty(StatusCode::NOT_MODIFIED)
         } else {
             match &state.pair {
-                Some(pair) => value(pair),
+                Some(pair) => value_response(pair),
                 None => {
                     return Err(Problem::new(StatusCode::NOT_FOUND, "the key does not exist")
                         .with_header(header::ETAG, entity_tag(0))
@@ -116,8 +115,8 @@ impl<S: Callee> Exchange<S> {
         })
     }
 
-    /// Seconds that a long poll may take: the parameter, or `Prefer: wait=` (RFC 7240).
-    fn wait(&self, query: &Query) -> Result<Option<i64>, Problem> {
+    /// Returns the long-poll timeout, from the `wait` query parameter or `Prefer: wait=` (RFC 7240).
+    fn wait_seconds(&self, query: &Query) -> Result<Option<i64>, Problem> {
         if let Some(seconds) = query.integer("wait", 0)? {
             return Ok(Some(seconds.min(WAIT_SECONDS_MAX)).filter(|seconds| *seconds > 0));
         }
@@ -155,13 +154,13 @@ impl<S: Callee> Exchange<S> {
         tokio::time::timeout(limit, changed).await.unwrap_or(Ok(()))
     }
 
-    async fn put(&self, key: Bytes, body: RequestBody) -> Outcome {
-        let query = Query::read(&self.parts.uri, &["ttl", "lease"])?;
-        let conditions = Conditions::read(&self.parts.headers)?;
+    async fn put(&self, key: Bytes, body: RequestBody) -> HandlerResult {
+        let query = Query::parse(&self.parts.uri, &["ttl", "lease"])?;
+        let conditions = Conditions::parse(&self.parts.headers)?;
         let value = self.read_body(body).await?;
-        let write_lease = self.write_lease(&query).await?;
+        let put_lease = self.resolve_lease(&query).await?;
         let put =
-            PutRequest { key: key.clone(), value, lease: write_lease.lease, ..Default::default() };
+            PutRequest { key: key.clone(), value, lease: put_lease.lease, ..Default::default() };
         let written = if conditions.is_empty() {
             self.put_unconditionally(&put).await
         } else {
@@ -172,7 +171,7 @@ impl<S: Callee> Exchange<S> {
             Err(problem) => {
                 // If the put may have been applied, revoking its lease would delete the key.
                 if problem.is_rejection() {
-                    self.revoke_unused_lease(&write_lease).await;
+                    self.revoke_unused_lease(&put_lease).await;
                 }
                 return Err(problem);
             }
@@ -190,12 +189,12 @@ impl<S: Callee> Exchange<S> {
         let headers = response.headers_mut();
         headers.insert(header::ETAG, entity_tag(revision));
         set_revision(headers, revision);
-        set_lease_headers(headers, write_lease.lease, write_lease.granted_ttl_seconds);
+        set_lease_headers(headers, put_lease.lease, put_lease.granted_ttl_seconds);
         Ok(response)
     }
 
     /// Returns the lease named by `lease`, or grants a new one if `ttl` is set.
-    async fn write_lease(&self, query: &Query) -> Result<WriteLease, Problem> {
+    async fn resolve_lease(&self, query: &Query) -> Result<PutLease, Problem> {
         let ttl = query.integer("ttl", 1)?;
         let lease = query.integer("lease", 1)?;
         if ttl.is_some() && lease.is_some() {
@@ -204,18 +203,17 @@ impl<S: Callee> Exchange<S> {
             ));
         }
         let Some(ttl) = ttl else {
-            return Ok(WriteLease { lease: lease.unwrap_or(0), granted_ttl_seconds: None });
+            return Ok(PutLease { lease: lease.unwrap_or(0), granted_ttl_seconds: None });
         };
         let request = LeaseGrantRequest { ttl, id: 0 };
         let granted: LeaseGrantResponse =
             self.caller.unary(rpc::LEASE_GRANT.path(), &request).await?;
-        Ok(WriteLease { lease: granted.id, granted_ttl_seconds: Some(granted.ttl) })
+        Ok(PutLease { lease: granted.id, granted_ttl_seconds: Some(granted.ttl) })
     }
 
-    /// Revokes a lease that was granted for a rejected write.
-    async fn revoke_unused_lease(&self, write_lease: &WriteLease) {
-        if write_lease.granted_ttl_seconds.is_some() {
-            let request = LeaseRevokeRequest { id: write_lease.lease };
+    async fn revoke_unused_lease(&self, put_lease: &PutLease) {
+        if put_lease.granted_ttl_seconds.is_some() {
+            let request = LeaseRevokeRequest { id: put_lease.lease };
             // If this fails too, the lease expires.
             let _: Result<LeaseRevokeResponse, _> =
                 self.caller.unary(rpc::LEASE_REVOKE.path(), &request).await;
@@ -227,7 +225,7 @@ impl<S: Callee> Exchange<S> {
         let with_prev_kv = PutRequest { prev_kv: true, ..put.clone() };
         let written: Result<PutResponse, _> =
             self.caller.unary(rpc::PUT.path(), &with_prev_kv).await;
-        let (new, written) = match written {
+        let (created, written) = match written {
             Ok(written) => (written.prev_kv.is_none(), written),
             // A client that may write but not read must not be able to see whether the key existed.
             Err(status) if status.code() == Code::PermissionDenied => {
@@ -236,7 +234,7 @@ impl<S: Callee> Exchange<S> {
             Err(status) => return Err(status.into()),
         };
         let revision = written.header.map_or(0, |header| header.revision);
-        Ok((new, revision))
+        Ok((created, revision))
     }
 
     async fn put_if(
@@ -285,9 +283,9 @@ impl<S: Callee> Exchange<S> {
         Err(precondition_failed(current.map_or(0, |pair| pair.mod_revision)))
     }
 
-    async fn delete(&self, key: Bytes) -> Outcome {
-        Query::read(&self.parts.uri, &[])?;
-        let conditions = Conditions::read(&self.parts.headers)?;
+    async fn delete(&self, key: Bytes) -> HandlerResult {
+        Query::parse(&self.parts.uri, &[])?;
+        let conditions = Conditions::parse(&self.parts.headers)?;
         let request = DeleteRangeRequest { key: key.clone(), ..Default::default() };
         let (deleted, revision) = if conditions.is_empty() {
             let deleted: DeleteRangeResponse =
@@ -338,7 +336,7 @@ fn set_lease_headers(headers: &mut HeaderMap, lease: i64, granted_ttl_seconds: O
     }
 }
 
-fn value(pair: &KeyValue) -> Response<ResponseBody> {
+fn value_response(pair: &KeyValue) -> Response<ResponseBody> {
     let mut response = Response::new(ResponseBody::plain(pair.value.clone()));
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));

@@ -1,7 +1,7 @@
-//! Leases: POST grants, GET reads, POST `keepalive` renews, DELETE revokes.
+//! Handlers that grant, read, renew and revoke leases.
 
 use http::{Method, StatusCode, header};
-use metastore_grpc::in_process::{Callee, one_message};
+use metastore_grpc::in_process::{LocalService, one_message};
 use metastore_grpc::rpc;
 use metastore_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
@@ -13,47 +13,47 @@ use serde_json::{Value, json};
 
 use super::problem::Problem;
 use super::query::Query;
-use super::{Exchange, Outcome, empty};
+use super::{HandlerResult, RequestContext, empty};
 
-fn no_lease() -> Problem {
+fn lease_not_found() -> Problem {
     Problem::new(StatusCode::NOT_FOUND, "the lease does not exist")
 }
 
-fn ok(body: &Value) -> Outcome {
+fn ok(body: &Value) -> HandlerResult {
     Ok(super::json(StatusCode::OK, body.to_string().into()))
 }
 
-impl<S: Callee> Exchange<S> {
-    pub(super) async fn leases(&self, path: &str) -> Outcome {
+impl<S: LocalService> RequestContext<S> {
+    pub(super) async fn leases(&self, path: &str) -> HandlerResult {
         let Some(rest) = path.strip_prefix(super::LEASE_PREFIX) else {
-            self.allow(&[Method::POST])?;
+            self.check_method(&[Method::POST])?;
             return self.grant().await;
         };
         let (id, action) = match rest.split_once('/') {
             Some((id, action)) => (id, Some(action)),
             None => (rest, None),
         };
-        let id = id.parse::<i64>().map_err(|_| no_lease())?;
+        let id = id.parse::<i64>().map_err(|_| lease_not_found())?;
         match action {
             None => {
-                self.allow(&[Method::GET, Method::HEAD, Method::DELETE])?;
-                Query::read(&self.parts.uri, &[])?;
+                self.check_method(&[Method::GET, Method::HEAD, Method::DELETE])?;
+                Query::parse(&self.parts.uri, &[])?;
                 if self.parts.method == Method::DELETE {
                     return self.revoke(id).await;
                 }
                 self.time_to_live(id).await
             }
             Some("keepalive") => {
-                self.allow(&[Method::POST])?;
-                Query::read(&self.parts.uri, &[])?;
+                self.check_method(&[Method::POST])?;
+                Query::parse(&self.parts.uri, &[])?;
                 self.keep_alive(id).await
             }
-            Some(_) => Err(Problem::new(StatusCode::NOT_FOUND, "a lease has only /keepalive")),
+            Some(_) => Err(Problem::new(StatusCode::NOT_FOUND, "unknown lease subresource")),
         }
     }
 
-    async fn grant(&self) -> Outcome {
-        let query = Query::read(&self.parts.uri, &["ttl"])?;
+    async fn grant(&self) -> HandlerResult {
+        let query = Query::parse(&self.parts.uri, &["ttl"])?;
         let ttl = query.integer("ttl", 1)?.ok_or_else(|| {
             Problem::bad_request("query parameter \"ttl\" is required, in seconds")
         })?;
@@ -68,12 +68,12 @@ impl<S: Callee> Exchange<S> {
         Ok(response)
     }
 
-    async fn time_to_live(&self, id: i64) -> Outcome {
+    async fn time_to_live(&self, id: i64) -> HandlerResult {
         let request = LeaseTimeToLiveRequest { id, keys: true };
         let lease: LeaseTimeToLiveResponse =
             self.caller.unary(rpc::LEASE_TIME_TO_LIVE.path(), &request).await?;
         if lease.ttl < 0 {
-            return Err(no_lease());
+            return Err(lease_not_found());
         }
         let keys: Vec<String> = lease.keys.iter().map(|key| key_text::encode(key)).collect();
         ok(&json!({
@@ -84,19 +84,19 @@ impl<S: Callee> Exchange<S> {
         }))
     }
 
-    async fn keep_alive(&self, id: i64) -> Outcome {
+    async fn keep_alive(&self, id: i64) -> HandlerResult {
         let request = one_message(&LeaseKeepAliveRequest { id });
         let mut responses = self.caller.call(rpc::LEASE_KEEP_ALIVE.path(), request).await;
         let message = responses.single_message().await?;
         let renewed = LeaseKeepAliveResponse::decode(message)
             .map_err(|error| Problem::internal(&error.to_string()))?;
         if renewed.ttl <= 0 {
-            return Err(no_lease());
+            return Err(lease_not_found());
         }
         ok(&json!({ "id": id.to_string(), "ttl": renewed.ttl }))
     }
 
-    async fn revoke(&self, id: i64) -> Outcome {
+    async fn revoke(&self, id: i64) -> HandlerResult {
         let request = LeaseRevokeRequest { id };
         let _: LeaseRevokeResponse = self.caller.unary(rpc::LEASE_REVOKE.path(), &request).await?;
         Ok(empty(StatusCode::NO_CONTENT))

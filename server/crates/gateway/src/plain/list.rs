@@ -4,7 +4,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::{HeaderValue, Method, StatusCode, header};
-use metastore_grpc::in_process::Callee;
+use metastore_grpc::in_process::LocalService;
 use metastore_grpc::rpc;
 use metastore_proto::KeyValue;
 use metastore_proto::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse, RangeRequest};
@@ -14,31 +14,30 @@ use serde_json::{Map, Value, json};
 use super::conditions::Conditions;
 use super::problem::Problem;
 use super::query::Query;
-use super::{Exchange, Outcome, decode_pair, set_revision};
+use super::{HandlerResult, RequestContext, decode_pair, set_revision};
 
 const PAGE_ITEMS_DEFAULT: i64 = 100;
-/// The maximum page size.
 const PAGE_ITEMS_MAX: i64 = 1000;
 /// The maximum page size with values, which may be 1.5 MiB each.
 const PAGE_VALUES_MAX: i64 = 100;
 
-impl<S: Callee> Exchange<S> {
-    pub(super) async fn keys(&self) -> Outcome {
-        self.allow(&[Method::GET, Method::HEAD, Method::DELETE])?;
+impl<S: LocalService> RequestContext<S> {
+    pub(super) async fn keys(&self) -> HandlerResult {
+        self.check_method(&[Method::GET, Method::HEAD, Method::DELETE])?;
         if self.parts.method == Method::DELETE {
             return self.delete_prefix().await;
         }
         if self.wants_events() {
-            let query = Query::read(&self.parts.uri, &["prefix", "since"])?;
+            let query = Query::parse(&self.parts.uri, &["prefix", "since"])?;
             let (key, range_end) = prefix_range(query.bytes("prefix").unwrap_or_default());
             return self.events(key, range_end, &query).await;
         }
         self.list().await
     }
 
-    async fn list(&self) -> Outcome {
+    async fn list(&self) -> HandlerResult {
         let parameters = ["prefix", "after", "limit", "revision", "values", "serializable"];
-        let query = Query::read(&self.parts.uri, &parameters)?;
+        let query = Query::parse(&self.parts.uri, &parameters)?;
         let prefix = query.bytes("prefix").unwrap_or_default();
         let values = query.flag("values")?;
         let limit_max = if values { PAGE_VALUES_MAX } else { PAGE_ITEMS_MAX };
@@ -46,7 +45,7 @@ impl<S: Callee> Exchange<S> {
         let (mut key, range_end) = prefix_range(prefix);
         if let Some(after) = query.bytes("after") {
             if !after.starts_with(prefix) {
-                return Err(Problem::bad_request("after must begin with prefix"));
+                return Err(Problem::bad_request("`after` must begin with `prefix`"));
             }
             key = Bytes::from([after, b"\0"].concat());
         }
@@ -69,11 +68,11 @@ impl<S: Callee> Exchange<S> {
         let mut page = Map::new();
         page.insert("revision".into(), revision.into());
         page.insert("remaining".into(), (response.count - returned).into());
-        page.insert("items".into(), pairs.iter().map(|pair| item(pair, values)).collect());
+        page.insert("items".into(), pairs.iter().map(|pair| kv_to_json(pair, values)).collect());
         let next = pairs
             .last()
             .filter(|_| response.more)
-            .map(|last| next_page(prefix, &last.key, revision, limit, values));
+            .map(|last| next_page_url(prefix, &last.key, revision, limit, values));
         if let Some(next) = &next {
             page.insert("next".into(), next.clone().into());
         }
@@ -89,13 +88,13 @@ impl<S: Callee> Exchange<S> {
         Ok(response)
     }
 
-    async fn delete_prefix(&self) -> Outcome {
-        let query = Query::read(&self.parts.uri, &["prefix"])?;
+    async fn delete_prefix(&self) -> HandlerResult {
+        let query = Query::parse(&self.parts.uri, &["prefix"])?;
         let prefix = query.bytes("prefix").unwrap_or_default();
         if prefix.is_empty() {
             return Err(Problem::bad_request("a non-empty prefix is required"));
         }
-        if !Conditions::read(&self.parts.headers)?.is_empty() {
+        if !Conditions::parse(&self.parts.headers)?.is_empty() {
             return Err(Problem::bad_request(
                 "If-Match and If-None-Match only apply to a single key",
             ));
@@ -120,7 +119,7 @@ fn prefix_range(prefix: &[u8]) -> (Bytes, Bytes) {
     (Bytes::copy_from_slice(prefix), prefix_end(prefix))
 }
 
-fn next_page(prefix: &[u8], last: &[u8], revision: i64, limit: i64, values: bool) -> String {
+fn next_page_url(prefix: &[u8], last: &[u8], revision: i64, limit: i64, values: bool) -> String {
     let mut next = format!(
         "{}?prefix={}&after={}&revision={revision}&limit={limit}",
         super::KEYS_PATH,
@@ -133,8 +132,8 @@ fn next_page(prefix: &[u8], last: &[u8], revision: i64, limit: i64, values: bool
     next
 }
 
-/// Formats a key as JSON. Its name is percent-encoded, so appending it to `/kv/` gives its URL.
-pub(super) fn item(pair: &KeyValue, value: bool) -> Value {
+/// The key is percent-encoded, so appending it to `/kv/` gives its URL.
+pub(super) fn kv_to_json(pair: &KeyValue, include_value: bool) -> Value {
     let mut item = json!({
         "key": key_text::encode(&pair.key),
         "create_revision": pair.create_revision,
@@ -145,7 +144,7 @@ pub(super) fn item(pair: &KeyValue, value: bool) -> Value {
         // Lease IDs exceed the precision of JavaScript's numbers.
         item["lease"] = pair.lease.to_string().into();
     }
-    if value {
+    if include_value {
         item["value"] = STANDARD.encode(&pair.value).into();
     }
     item

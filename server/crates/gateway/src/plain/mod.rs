@@ -2,8 +2,7 @@
 //!
 //! It is for clients that only speak HTTP: `curl`, shell scripts, browsers.
 //! Everything goes through our own gRPC services on behalf of the caller, so permissions, limits and
-//! semantics are those of the key-value API. `docs/reference/http-api.md` and
-//! `docs/reference/openapi.json`, which this serves, describe it.
+//! semantics are those of the key-value API. See `docs/reference/http-api.md` and `docs/reference/openapi.json`.
 //!
 //! * `key`: single keys, with conditional requests and long polling.
 //! * `list`: paginated key listing.
@@ -23,7 +22,7 @@ use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use http::{header, request};
 use http_body_util::BodyExt;
-use metastore_grpc::in_process::{Callee, Caller};
+use metastore_grpc::in_process::{Caller, LocalService};
 use metastore_grpc::{RequestBody, ResponseBody, rpc};
 use metastore_proto::KeyValue;
 use metastore_proto::etcdserverpb::{RangeRequest, RangeResponse};
@@ -49,8 +48,7 @@ const EXPOSED_HEADERS: &str = "etag, link, location, metastore-revision, metasto
                                metastore-mod-revision, metastore-version, metastore-lease, \
                                metastore-lease-ttl";
 
-/// Result of a request.
-type Outcome = Result<Response<ResponseBody>, Problem>;
+type HandlerResult = Result<Response<ResponseBody>, Problem>;
 
 /// Whether a path belongs to the plain HTTP API.
 pub fn owns(path: &str) -> bool {
@@ -75,14 +73,13 @@ pub struct PlainApi<S> {
     limits: Limits,
 }
 
-/// The context of one request.
-struct Exchange<S> {
+struct RequestContext<S> {
     limits: Limits,
     caller: Caller<S>,
     parts: request::Parts,
 }
 
-impl<S: Callee> PlainApi<S> {
+impl<S: LocalService> PlainApi<S> {
     /// Creates the API in front of `services`.
     pub fn new(services: S, limits: Limits) -> Self {
         Self { services, limits }
@@ -91,7 +88,7 @@ impl<S: Callee> PlainApi<S> {
     /// Handles a request for a path that this API [`owns`].
     pub async fn call(&self, request: Request<RequestBody>) -> Response<ResponseBody> {
         let (parts, body) = request.into_parts();
-        let exchange = Exchange {
+        let context = RequestContext {
             limits: self.limits,
             caller: Caller::new(
                 self.services.clone(),
@@ -100,13 +97,13 @@ impl<S: Callee> PlainApi<S> {
             ),
             parts,
         };
-        let head = exchange.parts.method == Method::HEAD;
-        let mut response = match exchange.handle(body).await {
+        let is_head = context.parts.method == Method::HEAD;
+        let mut response = match context.handle(body).await {
             Ok(response) => response,
             Err(problem) => problem.into_response(),
         };
         allow_headers(response.headers_mut());
-        if head {
+        if is_head {
             *response.body_mut() = ResponseBody::default();
         }
         response
@@ -122,11 +119,11 @@ fn credentials(headers: &HeaderMap) -> HeaderMap {
     credentials
 }
 
-impl<S: Callee> Exchange<S> {
-    async fn handle(&self, body: RequestBody) -> Outcome {
+impl<S: LocalService> RequestContext<S> {
+    async fn handle(&self, body: RequestBody) -> HandlerResult {
         let path = self.parts.uri.path();
         if path == OPENAPI_PATH {
-            self.allow(&[Method::GET, Method::HEAD])?;
+            self.check_method(&[Method::GET, Method::HEAD])?;
             return Ok(json(StatusCode::OK, OPENAPI_SPEC.into()));
         }
         if let Some(key) = path.strip_prefix(KEY_PREFIX) {
@@ -144,7 +141,7 @@ impl<S: Callee> Exchange<S> {
     }
 
     /// Rejects a method that the resource does not support.
-    fn allow(&self, methods: &[Method]) -> Result<(), Problem> {
+    fn check_method(&self, methods: &[Method]) -> Result<(), Problem> {
         if methods.contains(&self.parts.method) {
             return Ok(());
         }
@@ -175,7 +172,7 @@ impl<S: Callee> Exchange<S> {
             .get(header::CONTENT_LENGTH)
             .and_then(|value| value.to_str().ok()?.parse::<usize>().ok());
         if content_length.is_some_and(|length| length > limit) {
-            body.discard().await;
+            body.drain().await;
             return Err(Problem::too_large(limit));
         }
         let mut received = BytesMut::new();
@@ -185,7 +182,7 @@ impl<S: Callee> Exchange<S> {
                 received.extend_from_slice(&data);
             }
             if received.len() > limit {
-                body.discard().await;
+                body.drain().await;
                 return Err(Problem::too_large(limit));
             }
         }
@@ -232,7 +229,7 @@ mod tests {
     #[derive(Clone)]
     struct SlowMember;
 
-    impl Callee for SlowMember {
+    impl LocalService for SlowMember {
         fn handle(
             &self,
             request: Request<RequestBody>,

@@ -34,7 +34,7 @@ impl Problem {
         Self::new(StatusCode::INTERNAL_SERVER_ERROR, detail)
     }
 
-    /// The body is larger than a request may be.
+    /// The body exceeds `--max-request-bytes`.
     pub fn too_large(limit_bytes: usize) -> Self {
         Self::new(
             StatusCode::PAYLOAD_TOO_LARGE,
@@ -67,7 +67,7 @@ impl Problem {
         self
     }
 
-    /// The response.
+    /// Builds the `application/problem+json` response.
     pub fn into_response(self) -> Response<ResponseBody> {
         let body = serde_json::json!({
             "title": self.status.canonical_reason().unwrap_or("Error"),
@@ -86,7 +86,7 @@ impl Problem {
 
 /// Maps a status to HTTP. Some of etcd's errors have a more specific HTTP status than their gRPC code.
 fn status_of(status: &Status) -> StatusCode {
-    const SPECIAL: [(EtcdError, StatusCode); 7] = [
+    const OVERRIDES: [(EtcdError, StatusCode); 7] = [
         (EtcdError::UserEmpty, StatusCode::UNAUTHORIZED),
         (EtcdError::AuthOldRevision, StatusCode::UNAUTHORIZED),
         (EtcdError::Compacted, StatusCode::GONE),
@@ -95,7 +95,7 @@ fn status_of(status: &Status) -> StatusCode {
         (EtcdError::LeaseNotFound, StatusCode::NOT_FOUND),
         (EtcdError::RequestTooManyRequests, StatusCode::TOO_MANY_REQUESTS),
     ];
-    SPECIAL
+    OVERRIDES
         .iter()
         .find(|(error, _)| error.matches(status))
         .map_or_else(|| http_status(status.code()), |(_, status)| *status)

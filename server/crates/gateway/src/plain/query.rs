@@ -13,7 +13,7 @@ impl Query {
     ///
     /// # Errors
     /// 400 if a parameter is not in `known`, is repeated, or has invalid percent-encoding.
-    pub fn read(uri: &Uri, known: &[&str]) -> Result<Self, Problem> {
+    pub fn parse(uri: &Uri, known: &[&str]) -> Result<Self, Problem> {
         let mut parameters: Vec<(String, Vec<u8>)> = Vec::new();
         for pair in uri.query().unwrap_or_default().split('&') {
             if pair.is_empty() {
@@ -38,7 +38,7 @@ impl Query {
         Ok(Self(parameters))
     }
 
-    /// A parameter's bytes.
+    /// Returns a parameter's percent-decoded value.
     pub fn bytes(&self, name: &str) -> Option<&[u8]> {
         let (_, value) = self.0.iter().find(|(other, _)| other == name)?;
         Some(value)

@@ -47,7 +47,7 @@ pub(super) fn replace_invalid(flags: u8, payload: &mut [u8]) {
     let Some(block) = payload.get_mut(start..end) else {
         return;
     };
-    let Some(value) = (Headers { block, position: 0 }).authority() else {
+    let Some(value) = (BlockParser { block, position: 0 }).authority() else {
         return;
     };
     let is_huffman = value.is_huffman;
@@ -61,7 +61,7 @@ pub(super) fn replace_invalid(flags: u8, payload: &mut [u8]) {
         }
         return;
     }
-    if let Some((value, bits)) = decompress(encoded)
+    if let Some((value, bits)) = huffman_decode(encoded)
         && Authority::try_from(&*value).is_err()
     {
         write_letters(encoded, value.len(), bits);
@@ -76,12 +76,12 @@ struct Literal {
 }
 
 /// A header block parser. Its methods return `None` if the block is malformed or exhausted.
-struct Headers<'a> {
+struct BlockParser<'a> {
     block: &'a [u8],
     position: usize,
 }
 
-impl Headers<'_> {
+impl BlockParser<'_> {
     /// The value of `:authority` if it is a literal. Later requests refer to it by its table index.
     fn authority(mut self) -> Option<Literal> {
         loop {
@@ -92,18 +92,18 @@ impl Headers<'_> {
                 0x20..=0x3f => (5, false),
                 _ => (4, true),
             };
-            let index = self.integer(prefix_bits)?;
+            let index = self.read_integer(prefix_bits)?;
             if !has_value {
                 continue;
             }
             let is_authority = match index {
                 0 => {
-                    let name = self.text()?;
+                    let name = self.read_literal()?;
                     self.is_authority(&name)
                 }
                 index => index == NAME_INDEX,
             };
-            let value = self.text()?;
+            let value = self.read_literal()?;
             if is_authority {
                 return Some(value);
             }
@@ -113,15 +113,16 @@ impl Headers<'_> {
     fn is_authority(&self, name: &Literal) -> bool {
         let encoded = &self.block[name.start..name.end];
         if name.is_huffman {
-            encoded.len() < NAME.len() && decompress(encoded).is_some_and(|(name, _)| name == NAME)
+            encoded.len() < NAME.len()
+                && huffman_decode(encoded).is_some_and(|(name, _)| name == NAME)
         } else {
             encoded == NAME
         }
     }
 
-    fn text(&mut self) -> Option<Literal> {
+    fn read_literal(&mut self) -> Option<Literal> {
         let is_huffman = self.block.get(self.position)? & 0x80 != 0;
-        let length = self.integer(7)?;
+        let length = self.read_integer(7)?;
         let start = self.position;
         self.position += length;
         (self.position <= self.block.len()).then_some(Literal {
@@ -132,14 +133,14 @@ impl Headers<'_> {
     }
 
     /// An HPACK integer: it starts in the low bits of a byte and continues if those are all set.
-    fn integer(&mut self, prefix_bits: u32) -> Option<usize> {
+    fn read_integer(&mut self, prefix_bits: u32) -> Option<usize> {
         let prefix_max = (1 << prefix_bits) - 1;
         let mut number = usize::from(self.block.get(self.position)? & prefix_max);
         self.position += 1;
         if number < usize::from(prefix_max) {
             return Some(number);
         }
-        // Three continuation bytes cover more than any frame.
+        // Three continuation bytes can encode any length that fits in a frame.
         for shift in [0, 7, 14] {
             let byte = *self.block.get(self.position)?;
             self.position += 1;
@@ -152,8 +153,8 @@ impl Headers<'_> {
     }
 }
 
-/// Huffman-decodes a string and returns it with its length in bits. `None`: it has a character that no authority has.
-fn decompress(encoded: &[u8]) -> Option<(Vec<u8>, usize)> {
+/// Returns the decoded string and its encoded length in bits, or `None` if a character is not in [`CODES`].
+fn huffman_decode(encoded: &[u8]) -> Option<(Vec<u8>, usize)> {
     let mut text = Vec::with_capacity(encoded.len() * 8 / LETTER_BITS_MIN);
     let mut text_bits = 0;
     let (mut code, mut code_bits) = (0_u16, 0);
@@ -181,7 +182,7 @@ fn write_letters(encoded: &mut [u8], letters: usize, bits: usize) {
         return;
     };
     let longer_letters = bits % letters;
-    // Only a value full of special characters needs longer codes than any letter has.
+    // Give up if the average code is longer than any letter's, which takes many special characters.
     if bits.div_ceil(letters) >= LETTER_BITS_MIN + LETTERS.len() {
         return;
     }
@@ -214,16 +215,15 @@ mod tests {
     const EXAMPLE: &[u8] =
         &[0xf1, 0xe3, 0xc2, 0xe5, 0xf2, 0x3a, 0x6b, 0xa0, 0xab, 0x90, 0xf4, 0xff];
 
-    /// A request's header block: POST, a literal path, this field, and one more.
+    /// A request header block that contains the given `:authority` field among others.
     fn block(authority: &[u8]) -> Vec<u8> {
         [&[0x83, 0x86, 0x44, 2, b'/', b'x'], authority, &[0x5f, 0]].concat()
     }
 
-    fn compressed(value: &[u8]) -> Vec<u8> {
+    fn huffman_field(value: &[u8]) -> Vec<u8> {
         [&[0x41, 0x80 + u8::try_from(value.len()).unwrap()], value].concat()
     }
 
-    /// The block after the replacement.
     fn replaced(flags: u8, block: &[u8]) -> Vec<u8> {
         let mut block = block.to_vec();
         replace_invalid(flags, &mut block);
@@ -231,20 +231,23 @@ mod tests {
     }
 
     #[test]
-    fn a_compressed_value_becomes_letters_that_take_the_same_space() {
-        assert_eq!(decompress(INITIALLY).unwrap(), (b"#initially=[127.0.0.1:2379]".to_vec(), 173));
-        let before = block(&compressed(INITIALLY));
+    fn huffman_replacement_preserves_both_lengths() {
+        assert_eq!(
+            huffman_decode(INITIALLY).unwrap(),
+            (b"#initially=[127.0.0.1:2379]".to_vec(), 173)
+        );
+        let before = block(&huffman_field(INITIALLY));
         let after = replaced(0, &before);
         let value = 8..8 + INITIALLY.len();
         assert_eq!(after[..value.start], before[..value.start]);
         assert_eq!(after[value.end..], before[value.end..]);
-        let (text, bits) = decompress(&after[value]).unwrap();
+        let (text, bits) = huffman_decode(&after[value]).unwrap();
         assert_eq!(text, b"jjjjjjjjjjjbbbbbbbbbbbbbbbb");
         assert_eq!(bits, 173);
     }
 
     #[test]
-    fn a_plain_value_becomes_letters() {
+    fn an_invalid_raw_literal_is_replaced() {
         for name in [&[0x41][..], &[0x01], b"\0\x0a:authority"] {
             let field = |value: &[u8]| block(&[name, &[4], value].concat());
             assert_eq!(replaced(0, &field(b"#x=[")), field(b"aaaa"));
@@ -265,12 +268,12 @@ mod tests {
     #[test]
     fn everything_else_is_unchanged() {
         for other in [
-            block(&compressed(EXAMPLE)),
+            block(&huffman_field(EXAMPLE)),
             // An indexed field, an empty value, and a different header with such a value.
             block(&[0xbe]),
             block(&[0x41, 0]),
             block(b"\0\x01x\x02#x"),
-            // A value of one `#`: no letter has twelve bits.
+            // A value of one `#`: no letter has a 12-bit Huffman code.
             block(&[0x41, 0x82, 0xff, 0xaf]),
         ] {
             assert_eq!(replaced(0, &other), other);
@@ -279,7 +282,7 @@ mod tests {
 
     #[test]
     fn malformed_headers_do_not_panic() {
-        let whole = block(&compressed(INITIALLY));
+        let whole = block(&huffman_field(INITIALLY));
         for length in 0..whole.len() {
             replaced(0x28, &whole[..length]);
             for byte in 0..=u8::MAX {

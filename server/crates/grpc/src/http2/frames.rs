@@ -2,7 +2,6 @@
 
 use std::cell::RefCell;
 
-/// The size of a frame header.
 pub(super) const HEADER_BYTES: usize = 9;
 /// The largest payload that hyper accepts. [`FrameQueue`] never waits for a larger one.
 const PAYLOAD_BYTES_MAX: usize = 16 * 1024;
@@ -16,14 +15,11 @@ const _: () = assert!(
     "the headers of a request must fit into one buffer"
 );
 
-/// The DATA frame type.
+// Frame types.
 pub(super) const DATA: u8 = 0;
-/// The HEADERS frame type.
 pub(super) const HEADERS: u8 = 1;
-/// The PING frame type.
 pub(super) const PING: u8 = 6;
-/// The GOAWAY frame type.
-pub(super) const GO_AWAY: u8 = 7;
+pub(super) const GOAWAY: u8 = 7;
 /// The flag of a ping acknowledgement.
 pub(super) const ACK: u8 = 1;
 
@@ -32,13 +28,12 @@ thread_local! {
     static SPARE_BUFFERS: RefCell<Vec<Vec<u8>>> = const { RefCell::new(Vec::new()) };
 }
 
-/// A frame header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct FrameHeader {
     pub(super) payload_bytes: usize,
     pub(super) kind: u8,
     pub(super) flags: u8,
-    /// The stream that the frame belongs to. 0: the whole connection.
+    /// The stream id, or 0 for a connection-level frame.
     pub(super) stream: u32,
 }
 
@@ -66,20 +61,20 @@ pub(super) struct FrameQueue {
     /// Bytes at the front that have been consumed.
     consumed: usize,
     /// Bytes at the front that have been inspected.
-    checked: usize,
-    /// Bytes of the last frame's payload that follow the checked bytes.
+    inspected: usize,
+    /// Payload bytes to skip before the next frame header.
     payload_left: usize,
 }
 
 impl FrameQueue {
     /// A queue whose first frame starts after `bytes` other bytes.
-    pub(super) fn after(bytes: usize) -> Self {
+    pub(super) fn with_preface(bytes: usize) -> Self {
         Self { payload_left: bytes, ..Self::default() }
     }
 
     /// The bytes that are ready to be consumed.
     pub(super) fn ready(&self) -> &[u8] {
-        &self.bytes[self.consumed..self.checked]
+        &self.bytes[self.consumed..self.inspected]
     }
 
     /// Removes the first `count` ready bytes.
@@ -88,15 +83,15 @@ impl FrameQueue {
         if self.consumed == self.bytes.len() {
             self.bytes.clear();
             self.consumed = 0;
-            self.checked = 0;
+            self.inspected = 0;
         }
     }
 
-    /// The buffer, to append to. Call [`FrameQueue::check`] afterwards.
+    /// The buffer, to append to. Call [`FrameQueue::inspect`] afterwards.
     pub(super) fn buffer(&mut self) -> &mut Vec<u8> {
         if self.consumed > 0 {
             self.bytes.drain(..self.consumed);
-            self.checked -= self.consumed;
+            self.inspected -= self.consumed;
             self.consumed = 0;
         }
         if self.bytes.capacity() == 0 {
@@ -121,33 +116,32 @@ impl FrameQueue {
     }
 
     /// Calls `visit` for each new frame header, with the payload if it is complete and within hyper's size limit.
-    pub(super) fn check(&mut self, mut visit: impl FnMut(FrameHeader, &mut [u8])) {
+    pub(super) fn inspect(&mut self, mut visit: impl FnMut(FrameHeader, &mut [u8])) {
         loop {
-            let payload = self.payload_left.min(self.bytes.len() - self.checked);
-            self.checked += payload;
+            let payload = self.payload_left.min(self.bytes.len() - self.inspected);
+            self.inspected += payload;
             self.payload_left -= payload;
-            let Some(head) = FrameHeader::read(&self.bytes[self.checked..]) else {
+            let Some(header) = FrameHeader::read(&self.bytes[self.inspected..]) else {
                 return;
             };
-            let start = self.checked + HEADER_BYTES;
-            let fits = head.payload_bytes <= PAYLOAD_BYTES_MAX;
-            let payload = self.bytes.get_mut(start..start + head.payload_bytes).filter(|_| fits);
-            if payload.is_none() && head.kind == HEADERS && fits {
+            let start = self.inspected + HEADER_BYTES;
+            let fits = header.payload_bytes <= PAYLOAD_BYTES_MAX;
+            let payload = self.bytes.get_mut(start..start + header.payload_bytes).filter(|_| fits);
+            if payload.is_none() && header.kind == HEADERS && fits {
                 return;
             }
-            visit(head, payload.unwrap_or_default());
-            self.checked = start;
-            self.payload_left = head.payload_bytes;
+            visit(header, payload.unwrap_or_default());
+            self.inspected = start;
+            self.payload_left = header.payload_bytes;
         }
     }
 
     /// Whether another frame may be appended.
     pub(super) fn is_between_frames(&self) -> bool {
-        self.payload_left == 0 && self.checked == self.bytes.len()
+        self.payload_left == 0 && self.inspected == self.bytes.len()
     }
 }
 
-/// Encodes a frame.
 pub(super) fn encode(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let [_, length @ ..] = u32::try_from(payload.len()).expect("payloads are small").to_be_bytes();
     let mut frame = Vec::with_capacity(HEADER_BYTES + payload.len());
@@ -163,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frames_are_found_however_they_arrive() {
+    fn frames_are_parsed_across_chunk_boundaries() {
         let bytes = [
             b"preface".to_vec(),
             encode(DATA, 1, 3, &[7; 40]),
@@ -173,18 +167,18 @@ mod tests {
         ]
         .concat();
         for chunk_bytes in 1..=bytes.len() {
-            let mut queue = FrameQueue::after(b"preface".len());
-            let mut heads = Vec::new();
+            let mut queue = FrameQueue::with_preface(b"preface".len());
+            let mut headers = Vec::new();
             let mut passed = Vec::new();
             for part in bytes.chunks(chunk_bytes) {
                 queue.buffer().extend(part);
-                queue.check(|head, payload| {
-                    if head.kind == HEADERS {
+                queue.inspect(|header, payload| {
+                    if header.kind == HEADERS {
                         assert_eq!(payload, b"headers");
                     }
-                    heads.push((head.kind, head.flags, head.stream, head.payload_bytes));
+                    headers.push((header.kind, header.flags, header.stream, header.payload_bytes));
                 });
-                // One at a time, as a slow reader takes them.
+                // Simulate a slow reader that consumes one byte at a time.
                 while let Some(byte) = queue.ready().first() {
                     passed.push(*byte);
                     queue.remove(1);
@@ -192,7 +186,7 @@ mod tests {
                 queue.release_buffer();
             }
             let expected = [(DATA, 1, 3, 40), (HEADERS, 4, 5, 7), (PING, 0, 0, 8), (DATA, 0, 3, 0)];
-            assert_eq!(heads, expected, "in chunks of {chunk_bytes}");
+            assert_eq!(headers, expected, "in chunks of {chunk_bytes}");
             assert_eq!(passed, bytes, "in chunks of {chunk_bytes}");
             assert!(queue.is_between_frames());
         }
@@ -201,17 +195,17 @@ mod tests {
     #[test]
     fn oversized_headers_are_not_buffered() {
         let mut queue = FrameQueue::default();
-        let head = &encode(HEADERS, 4, 1, &vec![0; PAYLOAD_BYTES_MAX + 1])[..HEADER_BYTES];
-        queue.buffer().extend(head);
-        queue.check(|_, payload| assert!(payload.is_empty()));
-        assert_eq!(queue.ready(), head);
+        let header = &encode(HEADERS, 4, 1, &vec![0; PAYLOAD_BYTES_MAX + 1])[..HEADER_BYTES];
+        queue.buffer().extend(header);
+        queue.inspect(|_, payload| assert!(payload.is_empty()));
+        assert_eq!(queue.ready(), header);
     }
 
     #[test]
     fn oversized_headers_are_not_visited_even_if_complete() {
         let mut queue = FrameQueue::default();
         queue.buffer().extend(encode(HEADERS, 4, 1, &vec![0; PAYLOAD_BYTES_MAX + 1]));
-        queue.check(|_, payload| assert!(payload.is_empty()));
+        queue.inspect(|_, payload| assert!(payload.is_empty()));
         assert!(queue.is_between_frames());
     }
 }

@@ -12,5 +12,5 @@ mod frames;
 mod pings;
 mod stream;
 
-pub(super) use pings::PingCount;
+pub(super) use pings::PingEnforcer;
 pub(super) use stream::FrameStream;

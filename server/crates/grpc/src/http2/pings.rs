@@ -4,28 +4,28 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 /// Early pings tolerated before the connection is closed (grpc-go's `maxPingStrikes`).
-const EARLY_PINGS_MAX: u8 = 2;
+const PING_STRIKES_MAX: u8 = 2;
 /// Shortest interval between pings while no request is open.
 const IDLE_INTERVAL_MIN: Duration = Duration::from_secs(2 * 60 * 60);
 
 /// Counts the pings that come too early.
-pub(crate) struct PingCount {
+pub(crate) struct PingEnforcer {
     /// Shortest interval between pings while a request is open.
     interval_min: Duration,
     last_ping: Option<Instant>,
-    early_pings: u8,
+    strikes: u8,
     /// Headers or data were sent since the last ping.
     has_responded: bool,
     /// Each open request holds a reference.
     open_requests: Arc<()>,
 }
 
-impl PingCount {
+impl PingEnforcer {
     pub(crate) fn new(interval_min: Duration) -> Self {
         Self {
             interval_min,
             last_ping: None,
-            early_pings: 0,
+            strikes: 0,
             has_responded: false,
             open_requests: Arc::default(),
         }
@@ -41,26 +41,25 @@ impl PingCount {
         self.has_responded = true;
     }
 
-    /// Records a ping.
     pub(super) fn record_ping(&mut self, now: Instant) {
         if self.is_exceeded() {
             return;
         }
         let last_ping = self.last_ping.replace(now);
         if std::mem::take(&mut self.has_responded) {
-            self.early_pings = 0;
+            self.strikes = 0;
             return;
         }
         let is_idle = Arc::strong_count(&self.open_requests) == 1;
         let interval_min = if is_idle { IDLE_INTERVAL_MIN } else { self.interval_min };
         if last_ping.is_some_and(|last| now.duration_since(last) < interval_min) {
-            self.early_pings += 1;
+            self.strikes += 1;
         }
     }
 
     /// Whether the connection must be closed.
     pub(super) fn is_exceeded(&self) -> bool {
-        self.early_pings > EARLY_PINGS_MAX
+        self.strikes > PING_STRIKES_MAX
     }
 }
 
@@ -70,52 +69,52 @@ mod tests {
 
     const INTERVAL: Duration = Duration::from_secs(5);
 
-    /// After how many pings at this interval the connection is closed, if within ten.
-    fn pings_until_closed(count: &mut PingCount, interval: Duration) -> Option<u32> {
+    /// Sends up to ten pings at `interval`, and returns how many it took to exceed the limit.
+    fn pings_until_closed(enforcer: &mut PingEnforcer, interval: Duration) -> Option<u32> {
         let start = Instant::now();
         (1..=10).find(|number| {
-            count.record_ping(start + interval * *number);
-            count.is_exceeded()
+            enforcer.record_ping(start + interval * *number);
+            enforcer.is_exceeded()
         })
     }
 
     #[test]
-    fn the_third_early_ping_is_one_too_many() {
-        let mut idle = PingCount::new(INTERVAL);
+    fn the_third_strike_exceeds_the_limit() {
+        let mut idle = PingEnforcer::new(INTERVAL);
         assert_eq!(pings_until_closed(&mut idle, INTERVAL), Some(4));
-        let mut idle = PingCount::new(INTERVAL);
+        let mut idle = PingEnforcer::new(INTERVAL);
         assert_eq!(pings_until_closed(&mut idle, IDLE_INTERVAL_MIN), None);
     }
 
     #[test]
     fn an_open_request_allows_more_pings() {
-        let mut count = PingCount::new(INTERVAL);
-        let request = count.open_requests().upgrade();
+        let mut enforcer = PingEnforcer::new(INTERVAL);
+        let request = enforcer.open_requests().upgrade();
         assert!(request.is_some());
-        assert_eq!(pings_until_closed(&mut count, INTERVAL), None);
+        assert_eq!(pings_until_closed(&mut enforcer, INTERVAL), None);
         drop(request);
-        assert_eq!(pings_until_closed(&mut count, INTERVAL), Some(3));
+        assert_eq!(pings_until_closed(&mut enforcer, INTERVAL), Some(3));
     }
 
     /// The connection only checks at the end of a poll, which may have read thousands of pings.
     #[test]
     fn a_response_does_not_undo_an_exceeded_limit() {
-        let mut count = PingCount::new(INTERVAL);
-        assert!(pings_until_closed(&mut count, Duration::ZERO).is_some());
-        count.record_response();
-        count.record_ping(Instant::now());
-        assert!(count.is_exceeded());
+        let mut enforcer = PingEnforcer::new(INTERVAL);
+        assert!(pings_until_closed(&mut enforcer, Duration::ZERO).is_some());
+        enforcer.record_response();
+        enforcer.record_ping(Instant::now());
+        assert!(enforcer.is_exceeded());
     }
 
     #[test]
     fn a_response_resets_the_count() {
-        let mut count = PingCount::new(INTERVAL);
+        let mut enforcer = PingEnforcer::new(INTERVAL);
         let now = Instant::now();
         for _ in 0..10 {
-            count.record_ping(now);
-            count.record_ping(now);
-            count.record_response();
+            enforcer.record_ping(now);
+            enforcer.record_ping(now);
+            enforcer.record_response();
         }
-        assert!(!count.is_exceeded());
+        assert!(!enforcer.is_exceeded());
     }
 }

@@ -1,7 +1,7 @@
 //! The socket of an HTTP/2 connection as hyper sees it, with write coalescing.
 //!
 //! hyper and h2 write many times during one poll: between requests, and for each response of a kilobyte or more. To
-//! save system calls, the writes are buffered and flushed once at the end of the poll (a turn).
+//! save system calls, the writes are buffered and flushed once at the end of the poll.
 
 use std::future::poll_fn;
 use std::io;
@@ -16,12 +16,12 @@ use tokio_util::io::poll_read_buf;
 
 use super::authority;
 use super::frames::{self, FrameQueue};
-use super::pings::PingCount;
+use super::pings::PingEnforcer;
 use crate::protocol::PREFACE;
 
-/// The read budget of a turn: a few hundred small requests. Without it, a client that never stops sending would starve
+/// The read budget of one poll: a few hundred small requests. Without it, a client that keeps sending would starve
 /// the other connections on its thread.
-const TURN_BYTES: usize = 128 * 1024;
+const READ_BUDGET_BYTES: usize = 128 * 1024;
 /// Backpressure threshold: with this much unsent, writes wait for the socket. It may be exceeded by up to one frame.
 const UNSENT_BYTES_MAX: usize = 64 * 1024;
 /// The error code and debug data with which grpc-go disconnects a client that pings too often.
@@ -35,13 +35,12 @@ struct Shared<T> {
     socket: T,
     incoming: FrameQueue,
     outgoing: FrameQueue,
-    /// Bytes that may still be read in this turn. 0: the socket is empty, or the turn is over.
-    turn_bytes_left: usize,
+    /// Bytes that may still be read in this poll. Reset to 0 when the socket would block.
+    read_budget: usize,
     /// The highest stream id that the client has opened.
     last_stream: u32,
-    /// `None`: pings are not counted.
-    pings: Option<PingCount>,
-    /// GOAWAY has been written.
+    /// `None` if keepalive enforcement is disabled.
+    pings: Option<PingEnforcer>,
     has_sent_goaway: bool,
 }
 
@@ -52,12 +51,12 @@ impl<T> Clone for FrameStream<T> {
 }
 
 impl<T: AsyncRead + AsyncWrite + Unpin> FrameStream<T> {
-    pub(crate) fn new(socket: T, pings: Option<PingCount>) -> Self {
+    pub(crate) fn new(socket: T, pings: Option<PingEnforcer>) -> Self {
         Self(Arc::new(Mutex::new(Shared {
             socket,
-            incoming: FrameQueue::after(PREFACE.len()),
+            incoming: FrameQueue::with_preface(PREFACE.len()),
             outgoing: FrameQueue::default(),
-            turn_bytes_left: 0,
+            read_budget: 0,
             last_stream: 0,
             pings,
             has_sent_goaway: false,
@@ -67,14 +66,14 @@ impl<T: AsyncRead + AsyncWrite + Unpin> FrameStream<T> {
     /// Drives the hyper connection that was built on a clone of this stream.
     ///
     /// # Errors
-    /// Why the connection ended, for the log.
+    /// An I/O or protocol error, or `too_many_pings`. The connection is closed, so only log the error.
     pub(crate) async fn serve(
         self,
         connection: impl Future<Output = hyper::Result<()>>,
-    ) -> Result<(), String> {
+    ) -> io::Result<()> {
         let result = {
             let mut connection = pin!(connection);
-            poll_fn(|context| self.poll_turn(connection.as_mut(), context)).await
+            poll_fn(|context| self.poll_and_flush(connection.as_mut(), context)).await
         };
         // The connection and its requests have been dropped at this point.
         if self.0.lock().has_sent_goaway {
@@ -84,25 +83,25 @@ impl<T: AsyncRead + AsyncWrite + Unpin> FrameStream<T> {
     }
 
     /// Polls the connection once, and sends what it has written.
-    fn poll_turn(
+    fn poll_and_flush(
         &self,
         connection: Pin<&mut impl Future<Output = hyper::Result<()>>>,
         context: &mut Context<'_>,
-    ) -> Poll<Result<(), String>> {
-        self.0.lock().turn_bytes_left = TURN_BYTES;
+    ) -> Poll<io::Result<()>> {
+        self.0.lock().read_budget = READ_BUDGET_BYTES;
         if let Poll::Ready(result) = connection.poll(context) {
             // hyper has shut the stream down itself, or the stream is broken.
-            return Poll::Ready(result.map_err(|error| error.to_string()));
+            return Poll::Ready(result.map_err(io::Error::other));
         }
         let mut shared = self.0.lock();
-        if shared.go_away_after_pings() {
-            return Poll::Ready(Err(TOO_MANY_PINGS.to_owned()));
+        if shared.enforce_ping_limit() {
+            return Poll::Ready(Err(io::Error::other(TOO_MANY_PINGS)));
         }
         let sent = shared.poll_send(context);
         shared.incoming.release_buffer();
         shared.outgoing.release_buffer();
         match sent {
-            Poll::Ready(Err(error)) => Poll::Ready(Err(error.to_string())),
+            Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
             // The rest is sent when the socket wakes the connection.
             Poll::Ready(Ok(())) | Poll::Pending => Poll::Pending,
         }
@@ -112,26 +111,26 @@ impl<T: AsyncRead + AsyncWrite + Unpin> FrameStream<T> {
 impl<T: AsyncRead + AsyncWrite + Unpin> Shared<T> {
     /// Reads from the socket. Returns 0 at EOF.
     fn poll_receive(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
-        if self.turn_bytes_left == 0 {
+        if self.read_budget == 0 {
             return Poll::Pending;
         }
         let buffer = self.incoming.buffer();
         let Poll::Ready(result) = poll_read_buf(Pin::new(&mut self.socket), context, buffer) else {
-            self.turn_bytes_left = 0;
+            self.read_budget = 0;
             return Poll::Pending;
         };
         let bytes = result?;
-        self.turn_bytes_left = self.turn_bytes_left.saturating_sub(bytes);
-        if self.turn_bytes_left == 0 {
+        self.read_budget = self.read_budget.saturating_sub(bytes);
+        if self.read_budget == 0 {
             context.waker().wake_by_ref();
         }
         let (pings, last_stream) = (&mut self.pings, &mut self.last_stream);
-        self.incoming.check(|head, payload| match head.kind {
+        self.incoming.inspect(|header, payload| match header.kind {
             frames::HEADERS => {
-                *last_stream = head.stream.max(*last_stream);
-                authority::replace_invalid(head.flags, payload);
+                *last_stream = header.stream.max(*last_stream);
+                authority::replace_invalid(header.flags, payload);
             }
-            frames::PING if head.flags & frames::ACK == 0 => {
+            frames::PING if header.flags & frames::ACK == 0 => {
                 if let Some(pings) = pings {
                     pings.record_ping(Instant::now());
                 }
@@ -145,8 +144,8 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Shared<T> {
     fn write(&mut self, bytes: &[u8]) {
         self.outgoing.buffer().extend_from_slice(bytes);
         let pings = &mut self.pings;
-        self.outgoing.check(|head, _| {
-            if let (frames::HEADERS | frames::DATA, Some(pings)) = (head.kind, &mut *pings) {
+        self.outgoing.inspect(|header, _| {
+            if let (frames::HEADERS | frames::DATA, Some(pings)) = (header.kind, &mut *pings) {
                 pings.record_response();
             }
         });
@@ -171,11 +170,11 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Shared<T> {
     }
 
     /// Queues GOAWAY if the client has pinged too often.
-    fn go_away_after_pings(&mut self) -> bool {
-        if !self.pings.as_ref().is_some_and(PingCount::is_exceeded) {
+    fn enforce_ping_limit(&mut self) -> bool {
+        if !self.pings.as_ref().is_some_and(PingEnforcer::is_exceeded) {
             return false;
         }
-        // The client is not reading, and a frame is partly written. The socket will wake the connection.
+        // GOAWAY cannot interrupt a partly queued frame. Retry when the socket becomes writable.
         if !self.outgoing.is_between_frames() {
             return false;
         }
@@ -185,7 +184,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Shared<T> {
             TOO_MANY_PINGS.as_bytes(),
         ]
         .concat();
-        self.write(&frames::encode(frames::GO_AWAY, 0, 0, &payload));
+        self.write(&frames::encode(frames::GOAWAY, 0, 0, &payload));
         self.has_sent_goaway = true;
         true
     }
@@ -226,7 +225,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> AsyncWrite for FrameStream<T> {
         Poll::Ready(Ok(bytes.len()))
     }
 
-    /// Does nothing: the end of the turn sends everything.
+    /// A no-op: `poll_and_flush` flushes once per poll.
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }
@@ -290,7 +289,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn all_responses_of_a_turn_are_sent_in_one_write() {
+    async fn writes_of_one_poll_are_coalesced() {
         let (mut client, pipe) = duplex(1 << 20);
         let writes = Arc::new(AtomicUsize::new(0));
         let socket = CountedSocket { pipe, writes: Arc::clone(&writes) };
@@ -335,15 +334,15 @@ mod tests {
 
         let mut received = Vec::new();
         let (result, _) = tokio::join!(serving, client.read_to_end(&mut received));
-        assert_eq!(result, Ok(()));
+        result.unwrap();
         let expected: Vec<u8> = (0..RESPONSES).flat_map(response).collect();
         assert!(received == expected);
     }
 
     #[tokio::test]
     async fn a_connection_yields_after_its_read_budget() {
-        let (mut client, socket) = duplex(4 * TURN_BYTES);
-        let sent = frames::encode(frames::DATA, 0, 1, &vec![0; 4 * TURN_BYTES - 100]);
+        let (mut client, socket) = duplex(4 * READ_BUDGET_BYTES);
+        let sent = frames::encode(frames::DATA, 0, 1, &vec![0; 4 * READ_BUDGET_BYTES - 100]);
         client.write_all(PREFACE).await.unwrap();
         client.write_all(&sent).await.unwrap();
         let stream = FrameStream::new(socket, None);
@@ -358,9 +357,9 @@ mod tests {
             }
         }));
         assert!(poll!(serving.as_mut()).is_pending());
-        let in_a_turn = read.load(Ordering::Relaxed);
-        assert!((TURN_BYTES..2 * TURN_BYTES).contains(&in_a_turn));
-        // It has woken itself, although the client sends no more.
+        let in_one_poll = read.load(Ordering::Relaxed);
+        assert!((READ_BUDGET_BYTES..2 * READ_BUDGET_BYTES).contains(&in_one_poll));
+        // The connection must resume reading even though the client sends nothing more.
         let all = async {
             while read.load(Ordering::Relaxed) < PREFACE.len() + sent.len() {
                 tokio::task::yield_now().await;
@@ -375,7 +374,7 @@ mod tests {
     #[tokio::test]
     async fn a_client_that_pings_too_often_gets_goaway() {
         let (mut client, socket) = duplex(4096);
-        let stream = FrameStream::new(socket, Some(PingCount::new(Duration::from_secs(5))));
+        let stream = FrameStream::new(socket, Some(PingEnforcer::new(Duration::from_secs(5))));
         let mut hyper = stream.clone();
         let serving = tokio::spawn(stream.serve(async move {
             copy(&mut hyper, &mut sink()).await.unwrap();
@@ -390,8 +389,8 @@ mod tests {
         let mut received = Vec::new();
         client.read_to_end(&mut received).await.unwrap();
         let payload = b"\0\0\0\x03\0\0\0\x0btoo_many_pings";
-        assert_eq!(received, frames::encode(frames::GO_AWAY, 0, 0, payload));
+        assert_eq!(received, frames::encode(frames::GOAWAY, 0, 0, payload));
         let result = serving.await.unwrap();
-        assert_eq!(result, Err(TOO_MANY_PINGS.to_owned()));
+        assert_eq!(result.unwrap_err().to_string(), TOO_MANY_PINGS);
     }
 }

@@ -1,4 +1,4 @@
-//! Authentication on this member: the published users and roles, tokens, and client identities.
+//! Authentication on this member: users, roles, tokens, and client identities.
 //!
 //! The rules are in `metastore-auth`. This module adds what is not deterministic: clocks, salts and random tokens.
 
@@ -30,11 +30,11 @@ pub struct AuthManager {
     state: ArcSwap<AuthState>,
     tokens: TokenProvider,
     bcrypt_cost: BcryptCost,
-    /// Limits concurrent password hashing to one per core, so that logins cannot starve reads of blocking threads.
+    /// Allows one password hash per core at a time, so that logins cannot exhaust the blocking pool that reads need.
     hashing: Arc<Semaphore>,
     /// The last log index at startup. Entries up to it may be replays and issue no tokens, because a restart
     /// invalidates all tokens.
-    replayed: Option<LogIndex>,
+    startup_index: Option<LogIndex>,
     started: Instant,
 }
 
@@ -51,8 +51,8 @@ enum Identification {
 }
 
 impl AuthManager {
-    /// Creates a manager without users; call [`AuthManager::load`] next. `replayed` is the last log index at startup.
-    pub fn new(tokens: TokenProvider, bcrypt_cost: u64, replayed: Option<LogIndex>) -> Self {
+    /// Creates an empty manager; call [`AuthManager::load`] next. `startup_index` is the last log index at startup.
+    pub fn new(tokens: TokenProvider, bcrypt_cost: u64, startup_index: Option<LogIndex>) -> Self {
         let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get());
         Self {
             enabled: AtomicBool::new(false),
@@ -60,7 +60,7 @@ impl AuthManager {
             tokens,
             bcrypt_cost: BcryptCost::new(bcrypt_cost),
             hashing: Arc::new(Semaphore::new(cores)),
-            replayed,
+            startup_index,
             started: Instant::now(),
         }
     }
@@ -70,7 +70,7 @@ impl AuthManager {
         self.enabled.load(Ordering::Relaxed)
     }
 
-    /// The published users and roles.
+    /// The users and roles as of the last applied batch.
     pub fn state(&self) -> Arc<AuthState> {
         self.state.load_full()
     }
@@ -87,7 +87,7 @@ impl AuthManager {
     /// Loads the stored users and roles, at startup or after a snapshot was installed.
     ///
     /// # Errors
-    /// [`EngineError`] if the read fails or a row is corrupt.
+    /// [`EngineError`] if the read fails or a row is corrupt. The member must stop.
     pub fn load(&self, reader: &Reader) -> Result<(), EngineError> {
         let new = AuthState::load(reader.scan_rows(Table::Auth, b"")?)?;
         if let TokenProvider::Simple(tokens) = &self.tokens {
@@ -165,19 +165,19 @@ impl AuthManager {
     /// Publishes the changes of a batch once it has been written.
     pub fn publish(&self, batch: AuthBatch) {
         for change in batch.tokens {
-            self.change_tokens(change);
+            self.apply_token_change(change);
         }
         if batch.changed {
             self.publish_state(batch.state);
         }
     }
 
-    fn change_tokens(&self, change: AppliedTokenChange) {
+    fn apply_token_change(&self, change: AppliedTokenChange) {
         let TokenProvider::Simple(tokens) = &self.tokens else {
             return;
         };
         match change.change {
-            TokenChange::Assign { .. } if Some(change.index) <= self.replayed => {}
+            TokenChange::Assign { .. } if Some(change.index) <= self.startup_index => {}
             TokenChange::Assign { user, prefix } => {
                 let token = simple_token(&prefix, change.index);
                 tokens.assign(&token, &user, self.now());
@@ -255,7 +255,7 @@ impl AuthBatch {
     /// Replaces all users and roles with those of the source cluster.
     ///
     /// # Errors
-    /// [`EngineError`] if the read fails or a row is corrupt.
+    /// [`EngineError`] if the read fails or a row is corrupt. The member must stop.
     pub fn replace(&mut self, applier: &mut Applier, users: &UserTable) -> Result<(), EngineError> {
         let rows = || users.rows.iter().map(|row| (row.key.clone(), row.value.clone()));
         let old = std::mem::replace(&mut self.state, Arc::new(AuthState::load(rows())?));

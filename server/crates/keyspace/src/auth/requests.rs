@@ -17,8 +17,7 @@ use rand::Rng;
 use super::{AuthApplied, AuthManager, Credentials, Identification, simple_token};
 use crate::{CommandOutput, Keyspace};
 
-/// The length of a simple token's random prefix.
-const TOKEN_LETTERS: usize = 16;
+const TOKEN_PREFIX_LENGTH: usize = 16;
 const LETTERS: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
 
 /// etcd errors that have no gRPC code of their own.
@@ -26,14 +25,16 @@ const NO_PASSWORD_USER: &str =
     "auth: authentication failed, password was given for no password user";
 const VERIFY_ONLY: &str = "auth: token signing attempted with verify-only key";
 
-fn random_letters() -> String {
+fn random_token_prefix() -> String {
     let mut random = rand::rng();
-    (0..TOKEN_LETTERS).map(|_| LETTERS[random.random_range(0..LETTERS.len())] as char).collect()
+    (0..TOKEN_PREFIX_LENGTH)
+        .map(|_| LETTERS[random.random_range(0..LETTERS.len())] as char)
+        .collect()
 }
 
 impl AuthManager {
     /// Hashes or checks a password on the blocking pool.
-    async fn with_password<T: Send + 'static>(
+    async fn run_bcrypt<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, RequestError> {
@@ -49,7 +50,7 @@ impl AuthManager {
 
     async fn hash(&self, password: String) -> Result<Bytes, RequestError> {
         let (cost, salt) = (self.bcrypt_cost, rand::random());
-        self.with_password(move || password::hash(&password, cost, salt)).await?
+        self.run_bcrypt(move || password::hash(&password, cost, salt)).await?
     }
 
     /// Verifies a password and returns the auth revision at which it was valid.
@@ -66,7 +67,7 @@ impl AuthManager {
             Some(user) => {
                 let hash = user.record.password.clone();
                 let password = password.to_owned();
-                let is_valid = self.with_password(move || password::verify(&password, &hash));
+                let is_valid = self.run_bcrypt(move || password::verify(&password, &hash));
                 if is_valid.await? {
                     Ok(state.revision)
                 } else {
@@ -136,8 +137,7 @@ impl Keyspace {
         }
     }
 
-    /// Identifies a client and runs `check` against the published state. Costs one atomic load while authentication is
-    /// disabled.
+    /// Identifies a client and runs `check` against the current auth state. A no-op if authentication is disabled.
     ///
     /// # Errors
     /// `invalid auth token`, or the error that `check` returns.
@@ -157,7 +157,7 @@ impl Keyspace {
     /// Checks that the client has the `root` role.
     ///
     /// # Errors
-    /// `invalid auth token`, `user name is empty`, `user name not found`, `permission denied`.
+    /// `invalid auth token`, `user name is empty`, `user name not found` or `permission denied`. Reject the request.
     pub async fn check_admin(&self, credentials: &Credentials) -> Result<(), EtcdError> {
         self.authorize(credentials, AuthState::check_admin).await.map(|_| ())
     }
@@ -213,7 +213,7 @@ impl Keyspace {
         loop {
             let checked_revision = self.auth().check_password(name, password).await?;
             let prefix = match &self.auth().tokens {
-                TokenProvider::Simple(_) => random_letters(),
+                TokenProvider::Simple(_) => random_token_prefix(),
                 TokenProvider::Jwt(_) | TokenProvider::None => String::new(),
             };
             let command =
@@ -284,7 +284,7 @@ impl Keyspace {
             return Ok(false);
         };
         let (hash, candidate) = (root.record.password.clone(), new_password.to_owned());
-        let is_valid = self.auth().with_password(move || password::verify(&candidate, &hash));
+        let is_valid = self.auth().run_bcrypt(move || password::verify(&candidate, &hash));
         if is_valid.await? {
             return Ok(false);
         }
@@ -318,7 +318,7 @@ mod tests {
         let receiver = Arc::new(parking_lot::Mutex::new(receiver));
         for _ in 0..permits + 5 {
             let (working, receiver) = (Arc::clone(&working), Arc::clone(&receiver));
-            let login = auth.with_password(move || {
+            let login = auth.run_bcrypt(move || {
                 working.fetch_add(1, Ordering::Relaxed);
                 // Blocks until the test ends.
                 let _ = receiver.lock().recv();

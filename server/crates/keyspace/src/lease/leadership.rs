@@ -1,5 +1,4 @@
-//! The leader's lease duties. Independent of [`Keyspace`](crate::Keyspace), so that the cluster simulation can share
-//! them.
+//! Lease renewal and expiry on the leader. Shared by [`Keyspace`](crate::Keyspace) and the cluster simulation.
 
 use std::time::Duration;
 
@@ -44,7 +43,7 @@ pub async fn begin_leadership(
     false
 }
 
-/// Renews a lease, provided that this member is certain to be the leader.
+/// Renews a lease, provided that this member is the leader and in contact with a quorum.
 ///
 /// # Errors
 /// [`LeaseError::NotPrimary`] (retry on the leader), [`LeaseError::NotFound`] or [`LeaseError::Expired`].
@@ -53,10 +52,10 @@ pub fn renew(
     leases: &LeaseManager,
     id: LeaseId,
 ) -> Result<Renewal, LeaseError> {
-    leases.renew(term_of_leader(consensus)?, id)
+    leases.renew(leader_term(consensus)?, id)
 }
 
-/// Returns a lease's remaining TTL, provided that this member is certain to be the leader.
+/// Returns a lease's remaining TTL, provided that this member is the leader and in contact with a quorum.
 ///
 /// # Errors
 /// [`LeaseError::NotPrimary`] (retry on the leader) or [`LeaseError::NotFound`].
@@ -65,16 +64,16 @@ pub fn remaining(
     leases: &LeaseManager,
     id: LeaseId,
 ) -> Result<RemainingTime, LeaseError> {
-    leases.remaining(term_of_leader(consensus)?, id)
+    leases.remaining(leader_term(consensus)?, id)
 }
 
 /// The term in which this member is the leader.
 ///
 /// Check quorum: `is_leader` turns false if no quorum responds within an election timeout, so a partitioned leader
 /// stops promising TTLs that it cannot honor.
-fn term_of_leader(consensus: &Consensus) -> Result<Term, LeaseError> {
+fn leader_term(consensus: &Consensus) -> Result<Term, LeaseError> {
     if consensus.is_leader() {
-        // Read the term after the role. If it has advanced in between, it matches no deadline.
+        // Read the term after the role. If it advanced in between, the lease manager returns `NotPrimary`.
         Ok(consensus.term())
     } else {
         Err(LeaseError::NotPrimary)
@@ -90,15 +89,15 @@ pub async fn revoke_due(
     timeout: Duration,
     limit: usize,
 ) -> u64 {
-    let mut offered = 0;
+    let mut proposed = 0;
     let mut revoked = 0;
-    while offered < limit {
+    while proposed < limit {
         // The queue caps the number of revocations in flight.
-        let due = leases.due(term, limit - offered);
+        let due = leases.due(term, limit - proposed);
         if due.is_empty() {
             break;
         }
-        offered += due.len();
+        proposed += due.len();
         let revokes =
             due.into_iter().map(|id| revoke_expired(consensus, leases, id, term, timeout));
         let outcomes = futures::future::join_all(revokes).await;

@@ -34,7 +34,7 @@ struct State {
 }
 
 impl State {
-    /// The queue, if its deadlines are those of `term`.
+    /// Returns the queue, or `NotPrimary` if it was not promoted in `term`.
     fn queue_of(&mut self, term: Term) -> Result<&mut ExpiryQueue, LeaseError> {
         if self.term == term { Ok(&mut self.queue) } else { Err(LeaseError::NotPrimary) }
     }
@@ -64,7 +64,7 @@ impl LeaseManager {
     /// Loads the stored leases.
     ///
     /// # Errors
-    /// [`EngineError`] if the read fails or a row is corrupt.
+    /// [`EngineError`] if the read fails or a row is corrupt. The member must stop.
     pub fn load(&self, reader: &Reader) -> Result<(), EngineError> {
         let leases = reader.leases()?;
         let mut state = self.state.lock();
@@ -205,7 +205,7 @@ mod tests {
         assert_eq!(leases.renew(Term(3), LeaseId(7)), Ok(Renewal::Renewed { ttl: 5 }));
     }
 
-    /// The leader briefly loses its quorum, but no other is elected. Its revocation is in the log and will commit.
+    /// The leader loses and regains its quorum in one term. The revocation that it proposed may still commit.
     #[tokio::test(start_paused = true)]
     async fn an_expired_lease_stays_expired_within_its_term() {
         let leases = LeaseManager::new(Duration::from_secs(1), false);

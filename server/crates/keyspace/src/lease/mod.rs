@@ -47,7 +47,7 @@ impl LeaderOnlyHandler<LeaseTtlRequest> for Keyspace {
             return Err(LeaderCallError::NotLeader);
         }
         // Changes that another member has acknowledged may not be applied here yet.
-        self.catch_up().await?;
+        self.wait_for_apply().await?;
         let id = LeaseId(request.id);
         let remaining =
             || leadership::remaining(&self.replication.consensus, &self.state.leases, id);
@@ -61,7 +61,7 @@ impl LeaderOnlyHandler<LeaseTtlRequest> for Keyspace {
             Ok(lease) => Ok(LeaseTimeToLiveResponse {
                 header: None,
                 id: request.id,
-                // etcd cuts off the fraction of a second.
+                // etcd truncates to whole seconds.
                 ttl: i64::try_from(lease.remaining.as_secs()).unwrap_or(i64::MAX),
                 granted_ttl: lease.granted_ttl,
                 keys: Vec::new(),
@@ -75,9 +75,9 @@ impl LeaderOnlyHandler<LeaseTtlRequest> for Keyspace {
 impl Keyspace {
     /// Renews a lease if this member is the leader. Returns the new TTL in seconds, or 0 for an unknown lease.
     async fn renew_lease_as_leader(&self, id: i64) -> Result<i64, LeaderCallError> {
-        let mut is_confirmed = false;
+        let mut has_caught_up = false;
         if self.replication.is_leader() && !self.options.fast_keep_alive {
-            self.catch_up().await?;
+            self.wait_for_apply().await?;
         }
         let leases = &self.state.leases;
         loop {
@@ -87,13 +87,13 @@ impl Keyspace {
                 // Otherwise a later leader would use the checkpoint and expire the lease early.
                 Ok(Renewal::ClearCheckpointFirst) => self.clear_checkpoint(id).await?,
                 Err(LeaseError::NotPrimary) => return Err(LeaderCallError::NotLeader),
-                // Its revocation is in flight.
+                // Wait until the lease is revoked or the leadership changes.
                 Err(LeaseError::Expired) => changed.await,
-                Err(LeaseError::NotFound) if is_confirmed => return Ok(0),
+                Err(LeaseError::NotFound) if has_caught_up => return Ok(0),
                 // The grant may not be applied yet, or may come from a newer leader.
                 Err(LeaseError::NotFound) => {
                     self.replication.catch_up_with_leader().await?;
-                    is_confirmed = true;
+                    has_caught_up = true;
                 }
             }
         }
@@ -109,7 +109,7 @@ impl Keyspace {
         }
     }
 
-    async fn catch_up(&self) -> Result<(), EtcdError> {
+    async fn wait_for_apply(&self) -> Result<(), EtcdError> {
         tokio::time::timeout(APPLY_TIMEOUT, self.replication.wait_committed())
             .await
             .map_err(|_| EtcdError::TimeoutWaitAppliedIndex)
@@ -128,7 +128,7 @@ impl Keyspace {
         self.replication.wait_for_leader(self.replication.request_timeout()).await?;
         // If the grant is not applied yet, neither are the attached keys.
         if self.replication.is_leader() && self.reader().lease(id)?.is_none() {
-            self.catch_up().await?;
+            self.wait_for_apply().await?;
         }
         let revision = self.auth().revision();
         let identity = self.identify(credentials).await?;
@@ -144,7 +144,7 @@ impl Keyspace {
     /// Checks that a client may read all keys that `keys` returns for these leases.
     ///
     /// # Errors
-    /// `invalid auth token`, `user name is empty`, `permission denied`, or a storage error.
+    /// `invalid auth token`, `user name is empty`, `permission denied`, or a storage error. Reject the request.
     pub async fn check_leases_read(
         &self,
         ids: &[i64],

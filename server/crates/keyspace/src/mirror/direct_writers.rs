@@ -22,7 +22,7 @@ pub struct DirectWrite {
     pub at: Instant,
     /// One of the changed keys, possibly truncated.
     pub key: String,
-    /// The number of direct writes since the last quiet minute.
+    /// The number of direct writes. Resets after a minute without any.
     pub changes: u64,
 }
 
@@ -32,7 +32,7 @@ pub(super) struct DirectWriters {
     /// Mirrored revisions that no member has claimed yet, each with one of its keys.
     unclaimed: BTreeMap<i64, (Instant, String)>,
     /// Revisions that a member claimed before they were mirrored.
-    expected: BTreeSet<i64>,
+    early_claims: BTreeSet<i64>,
     newest: i64,
     last: Option<DirectWrite>,
 }
@@ -42,7 +42,7 @@ impl DirectWriters {
     pub(super) fn record(&mut self, mirrored: &[(i64, Bytes)], forwarded: &[i64], now: Instant) {
         for (revision, key) in mirrored {
             self.newest = self.newest.max(*revision);
-            if !self.expected.remove(revision) {
+            if !self.early_claims.remove(revision) {
                 let key = &key[..key.len().min(KEY_BYTES_MAX)];
                 let key = String::from_utf8_lossy(key).into_owned();
                 self.unclaimed.insert(*revision, (now, key));
@@ -50,11 +50,11 @@ impl DirectWriters {
         }
         for revision in forwarded {
             if self.unclaimed.remove(revision).is_none() && *revision > self.newest {
-                self.expected.insert(*revision);
+                self.early_claims.insert(*revision);
             }
         }
-        // Stop expecting older revisions: lease revocations are mirrored without being recorded here.
-        self.expected = self.expected.split_off(&(self.newest + 1));
+        // Drop claims that can no longer match: lease revocations are mirrored without being recorded here.
+        self.early_claims = self.early_claims.split_off(&(self.newest + 1));
         self.expire_unclaimed(now);
     }
 
@@ -64,8 +64,8 @@ impl DirectWriters {
                 return;
             }
             let (at, key) = first.remove();
-            let before = self.last.take().filter(|last| at < last.at + RETENTION);
-            let changes = before.map_or(0, |last| last.changes) + 1;
+            let previous = self.last.take().filter(|last| at < last.at + RETENTION);
+            let changes = previous.map_or(0, |last| last.changes) + 1;
             self.last = Some(DirectWrite { at, key, changes });
         }
     }

@@ -1,8 +1,7 @@
 //! Detects when the mirror stops keeping up with the source.
 //!
-//! The leader reports through the log every second, and immediately on a stall. A member therefore receives reports
-//! only while the leader, a quorum and the member itself are healthy. Requests, `/readyz`, metrics and admin commands
-//! all rely on this.
+//! The leader proposes a health report every second, and immediately on a stall. A member therefore receives reports
+//! only while the leader, a quorum and the member itself are healthy.
 
 use std::fmt;
 use std::time::{Duration, Instant};
@@ -67,15 +66,15 @@ impl StallDetector {
             };
             Some(Stall { reason, is_permanent })
         });
-        self.stall.send_if_modified(|before| {
-            if *before == detected {
+        self.stall.send_if_modified(|current| {
+            if *current == detected {
                 return false;
             }
             match &detected {
                 Some(detected) => tracing::warn!("{detected}"),
                 None => tracing::info!("the mirror is keeping up with the source cluster"),
             }
-            *before = detected;
+            *current = detected;
             true
         });
     }
@@ -107,8 +106,8 @@ mod tests {
         stall_detector.record_report(String::new(), start);
         assert_eq!(reason(&record, start), None);
         assert_eq!(reason(&record, late).as_deref(), Some(NO_REPORT));
-        stall_detector.record_report("etcd is away".to_owned(), start);
-        assert_eq!(reason(&record, late).as_deref(), Some("etcd is away"));
+        stall_detector.record_report("etcd is down".to_owned(), start);
+        assert_eq!(reason(&record, late).as_deref(), Some("etcd is down"));
         record.permanent_error = "compacted".to_owned();
         stall_detector.record_report(String::new(), start);
         assert_eq!(reason(&record, start).as_deref(), Some("compacted"));

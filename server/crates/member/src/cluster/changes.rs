@@ -7,13 +7,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use futures::FutureExt;
 use metastore_consensus::{ChangeError, MembershipChange, TransferError};
-use metastore_data_directory::ids as identity;
+use metastore_data_directory::ids;
 use metastore_network::ListenUrl;
-use metastore_proto::RequestError;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::internal::{
     MemberRecord, MemberUpdate, MembershipCommand, command::Request, membership_command::Change,
 };
+use metastore_proto::{MemberId, RequestError};
 use metastore_replication::{
     APPLY_BACKLOG_ENTRIES_MAX, LeaderCallError, LeaderOnlyHandler, PeerCall,
 };
@@ -51,7 +51,7 @@ impl Member {
     /// Adds a member with these peer URLs. Returns the new member and the member list.
     ///
     /// # Errors
-    /// `MemberBadURLs`, `PeerURLExist`, `TooManyLearners`, or an error from [`Self::change_members`].
+    /// `MemberBadURLs`, `PeerURLExist` or `TooManyLearners`: fix the request. Otherwise see [`Self::change_members`].
     pub async fn add_member(
         &self,
         peer_urls: &[String],
@@ -61,7 +61,7 @@ impl Member {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let member = MemberRecord {
             // etcd omits the cluster token from the IDs of members added later.
-            id: identity::added_member_id(&peer_urls, "", now.cast_signed()),
+            id: ids::added_member_id(&peer_urls, "", now.cast_signed()).0,
             name: String::new(),
             peer_urls,
             client_urls: Vec::new(),
@@ -74,29 +74,30 @@ impl Member {
     /// Removes a member and returns the member list.
     ///
     /// # Errors
-    /// `MemberNotFound`, or an error from [`Self::change_members`].
-    pub async fn remove_member(&self, id: u64) -> Result<Vec<MemberRecord>, RequestError> {
-        self.change_members(Change::Remove(id)).await
+    /// `MemberNotFound` if the ID is wrong or was already removed. Otherwise see [`Self::change_members`].
+    pub async fn remove_member(&self, id: MemberId) -> Result<Vec<MemberRecord>, RequestError> {
+        self.change_members(Change::Remove(id.0)).await
     }
 
     /// Promotes a learner to voter and returns the member list.
     ///
     /// # Errors
-    /// `MemberNotFound`, `MemberNotLearner`, or `LearnerNotReady`, which can be retried once it has caught up.
-    pub async fn promote_member(&self, id: u64) -> Result<Vec<MemberRecord>, RequestError> {
-        self.change_members(Change::Promote(id)).await
+    /// `MemberNotFound`, `MemberNotLearner`, or `LearnerNotReady`, which can be retried once the learner catches up.
+    pub async fn promote_member(&self, id: MemberId) -> Result<Vec<MemberRecord>, RequestError> {
+        self.change_members(Change::Promote(id.0)).await
     }
 
     /// Updates a member's peer URLs and returns the member list.
     ///
     /// # Errors
-    /// `MemberNotFound`, `PeerURLExist`, `RequestTooManyRequests` or `Stopped`.
+    /// `MemberNotFound` or `PeerURLExist`: fix the request. `RequestTooManyRequests`: retry with backoff. After `Stopped`,
+    /// the outcome is unknown.
     pub async fn update_member(
         &self,
-        id: u64,
+        id: MemberId,
         peer_urls: Vec<String>,
     ) -> Result<Vec<MemberRecord>, RequestError> {
-        let request = Request::MemberUpdate(MemberUpdate { id, peer_urls });
+        let request = Request::MemberUpdate(MemberUpdate { id: id.0, peer_urls });
         self.replication.check_backlog(APPLY_BACKLOG_ENTRIES_MAX)?;
         let pending = self.pending_requests().register();
         let command = self.replication.encode(request, &pending, "", 0)?;
@@ -106,12 +107,16 @@ impl Member {
     /// Asks `leader` to transfer leadership to `target`. A `leader` of 0 means this member.
     ///
     /// # Errors
-    /// `NotLeader`, `BadLeaderTransferee`, `MemberNotFound`, or `Unknown` if the call or the transfer times out.
-    pub async fn move_leader_from(&self, leader: u64, target: u64) -> Result<(), RequestError> {
+    /// `NotLeader`, `BadLeaderTransferee` or `MemberNotFound`: fix the IDs. After `Unknown`, check which member leads.
+    pub async fn move_leader_from(
+        &self,
+        leader: MemberId,
+        target: MemberId,
+    ) -> Result<(), RequestError> {
         if self.is_this_member(leader) {
             return self.move_leader(target).await;
         }
-        let target = Bytes::copy_from_slice(&target.to_be_bytes());
+        let target = Bytes::copy_from_slice(&target.0.to_be_bytes());
         let timeout = self.replication.request_timeout();
         self.call_member(leader, PeerCall::MoveLeader, target, timeout).await
     }
@@ -119,13 +124,13 @@ impl Member {
     /// Transfers leadership to another voter, like etcd's MoveLeader.
     ///
     /// # Errors
-    /// `NotLeader`, `BadLeaderTransferee` if the target is not a voter, or `Unknown` if the transfer times out.
-    pub async fn move_leader(&self, target: u64) -> Result<(), RequestError> {
+    /// `NotLeader`: retry on the leader. `BadLeaderTransferee`: choose a voter. After `Unknown`, check which member leads.
+    pub async fn move_leader(&self, target: MemberId) -> Result<(), RequestError> {
         if !self.replication.is_leader() {
             return Err(EtcdError::NotLeader.into());
         }
-        let directory = self.directory.current();
-        if directory.members.get(&target).is_none_or(|member| member.is_learner) {
+        let member_list = self.member_list.current();
+        if member_list.members.get(&target).is_none_or(|member| member.is_learner) {
             return Err(EtcdError::BadLeaderTransferee.into());
         }
         if target == self.replication.member_id {
@@ -153,7 +158,7 @@ impl Member {
     /// timeout. Without a quorum, other changes wait until the client's deadline.
     ///
     /// # Errors
-    /// `MemberNotEnoughStarted` or `Unhealthy` if the change could cost the quorum, or a validation error such as
+    /// `MemberNotEnoughStarted` or `Unhealthy` if the change could cause quorum loss, or a validation error such as
     /// `MemberNotFound`. After a timeout or `Stopped`, the outcome is unknown: check the member list.
     pub async fn change_members(&self, change: Change) -> Result<Vec<MemberRecord>, RequestError> {
         // In etcd, each member checks its own connections and fails fast. Here the leader checks, so without a leader
@@ -161,7 +166,7 @@ impl Member {
         if self.replication.leader().is_none() {
             match &change {
                 Change::Add(member) => self.check_can_add(member)?,
-                Change::Remove(id) => self.check_can_remove(*id)?,
+                Change::Remove(id) => self.check_can_remove(MemberId(*id))?,
                 Change::Promote(_) | Change::ForceSingle(_) => {}
             }
         }
@@ -169,10 +174,10 @@ impl Member {
             Change::Promote(_) => self.replication.request_timeout(),
             _ => Duration::MAX,
         };
-        let before = self.replication.consensus.applied_term();
+        let applied_before = self.replication.consensus.applied_term();
         let mut result = self.pending_requests().register();
         let command = MembershipCommand {
-            origin_member: self.replication.member_id,
+            origin_member: self.replication.member_id.0,
             request_id: result.id(),
             change: Some(change.clone()),
         };
@@ -192,11 +197,12 @@ impl Member {
             (Some(Ok(members)), _) => Ok(members),
             (Some(Err(error)), _) => Err(error.into()),
             // The change arrived in a snapshot.
-            (None, Ok(())) => Ok(self.directory.list()),
+            (None, Ok(())) => Ok(self.member_list.list()),
             (None, Err(error)) => {
-                let now = self.replication.consensus.applied_term();
-                if now.has_snapshot_since(before) && self.directory.current().reflects(&change) {
-                    Ok(self.directory.list())
+                let applied = self.replication.consensus.applied_term();
+                let has_snapshot = applied.has_snapshot_since(applied_before);
+                if has_snapshot && self.member_list.current().reflects(&change) {
+                    Ok(self.member_list.list())
                 } else {
                     Err(error)
                 }
@@ -209,13 +215,13 @@ impl Member {
         command: &MembershipCommand,
     ) -> Result<(), LeaderCallError> {
         let Some(change) = &command.change else {
-            return Err(RequestError::Unknown("an empty member change".to_owned()).into());
+            return Err(RequestError::Unknown("empty membership change".to_owned()).into());
         };
         if !self.replication.is_leader() {
             return Err(LeaderCallError::NotLeader);
         }
         let consensus_change = match self.check_change(change) {
-            // This depends on connectivity, and a read index would not reach a quorum anyway.
+            // Too few peers are connected. Catching up, as below, would not change that.
             Err(LeaderCallError::Failed(RequestError::Etcd(EtcdError::Unhealthy))) => {
                 return Err(EtcdError::Unhealthy.into());
             }
@@ -233,7 +239,7 @@ impl Member {
             .await
         {
             Ok(_) => {
-                record_change(change);
+                record_event(change);
                 Ok(())
             }
             // Retry: another leader may succeed, or this one once the previous change is done.
@@ -261,20 +267,20 @@ impl Member {
                 // In openraft a membership takes effect when appended, in etcd only when committed. A new member
                 // cannot start until its addition is committed, so it must not count towards that quorum. It joins as
                 // a learner, and `auto_promote_learners` promotes it once it has caught up.
-                MembershipChange::AddLearner(member.id)
+                MembershipChange::AddLearner(member.id())
             }
             Change::Remove(id) => {
-                self.check_can_remove(*id)?;
-                MembershipChange::Remove(*id)
+                self.check_can_remove(MemberId(*id))?;
+                MembershipChange::Remove(MemberId(*id))
             }
             Change::Promote(id) => {
-                self.check_can_promote(*id)?;
-                MembershipChange::Promote(*id)
+                self.check_can_promote(MemberId(*id))?;
+                MembershipChange::Promote(MemberId(*id))
             }
             Change::ForceSingle(_) => return Err(EtcdError::MemberNotFound.into()),
         };
-        let directory = self.directory.current();
-        directory.check_change(change, self.options.learners_max)?;
+        let member_list = self.member_list.current();
+        member_list.check_change(change, self.options.learners_max)?;
         Ok(consensus_change)
     }
 
@@ -282,7 +288,7 @@ impl Member {
         if !self.options.strict_reconfig_check {
             return Ok(());
         }
-        if !member.is_learner && !self.enough_started_with_a_new_voter() {
+        if !member.is_learner && !self.has_started_quorum_after_adding_voter() {
             return Err(EtcdError::MemberNotEnoughStarted.into());
         }
         // The new member counts as unavailable, so a quorum of the larger cluster must be connected without it (etcd's
@@ -297,31 +303,31 @@ impl Member {
     }
 
     /// Members that were added as voters, are still Raft learners, and have caught up.
-    fn ready_for_promotion(&self) -> Vec<u64> {
-        let directory = self.directory.current();
+    fn ready_for_promotion(&self) -> Vec<MemberId> {
+        let member_list = self.member_list.current();
         let voters = self.replication.consensus.voters();
-        directory
+        member_list
             .voters()
-            .map(|member| member.id)
+            .map(|member| member.id())
             .filter(|id| !voters.contains(id))
             .filter(|id| self.replication.contacts.active_for(*id).is_some())
             .filter(|id| self.replication.consensus.has_caught_up(*id) == Some(true))
             .collect()
     }
 
-    fn enough_started_with_a_new_voter(&self) -> bool {
+    fn has_started_quorum_after_adding_voter(&self) -> bool {
         let (started, voters) = self.started_voters(None);
         // Adding a second member to a cluster of one must be possible, or it could never grow.
         let members = voters + 1;
         (started == 1 && members == 2) || started >= quorum_of(members)
     }
 
-    fn check_can_promote(&self, id: u64) -> Result<(), LeaderCallError> {
+    fn check_can_promote(&self, id: MemberId) -> Result<(), LeaderCallError> {
         match self.replication.consensus.has_caught_up(id) {
             Some(true) => {}
             Some(false) => return Err(EtcdError::LearnerNotReady.into()),
             // A new leader has no replication progress yet.
-            None if self.directory.current().members.contains_key(&id) => {
+            None if self.member_list.current().members.contains_key(&id) => {
                 return Err(LeaderCallError::NotLeader);
             }
             None => return Err(EtcdError::MemberNotFound.into()),
@@ -332,23 +338,23 @@ impl Member {
         // The learner counts as a started voter of the future quorum.
         let (started, voters) = self.started_voters(None);
         let members = voters + 1;
-        if started + 1 < members / 2 + 1 {
+        if started + 1 < quorum_of(members) {
             return Err(EtcdError::MemberNotEnoughStarted.into());
         }
         Ok(())
     }
 
-    fn check_can_remove(&self, id: u64) -> Result<(), RequestError> {
+    fn check_can_remove(&self, id: MemberId) -> Result<(), RequestError> {
         if !self.options.strict_reconfig_check {
             return Ok(());
         }
-        let directory = self.directory.current();
+        let member_list = self.member_list.current();
         // A learner does not affect the quorum, and an unknown ID is rejected later with its own error.
-        if directory.members.get(&id).is_none_or(|member| member.is_learner) {
+        if member_list.members.get(&id).is_none_or(|member| member.is_learner) {
             return Ok(());
         }
         let (started, voters) = self.started_voters(Some(id));
-        if started < voters / 2 + 1 {
+        if started < quorum_of(voters) {
             return Err(EtcdError::MemberNotEnoughStarted.into());
         }
         let inactive =
@@ -365,15 +371,15 @@ impl Member {
         Ok(())
     }
 
-    fn voter_ids(&self) -> BTreeSet<u64> {
-        self.directory.current().voters().map(|member| member.id).collect()
+    fn voter_ids(&self) -> BTreeSet<MemberId> {
+        self.member_list.current().voters().map(|member| member.id()).collect()
     }
 
     /// Counts the voters that have started (published a name) and all voters, excluding `except`.
-    fn started_voters(&self, except: Option<u64>) -> (usize, usize) {
-        let directory = self.directory.current();
+    fn started_voters(&self, except: Option<MemberId>) -> (usize, usize) {
+        let member_list = self.member_list.current();
         let voters: Vec<_> =
-            directory.voters().filter(|member| Some(member.id) != except).collect();
+            member_list.voters().filter(|member| Some(member.id()) != except).collect();
         let started = voters.iter().filter(|member| !member.name.is_empty()).count();
         (started, voters.len())
     }
@@ -382,7 +388,7 @@ impl Member {
 /// Validates and sorts the peer URLs of a request.
 ///
 /// # Errors
-/// [`EtcdError::MemberBadURLs`] if the list is empty or a URL is invalid.
+/// [`EtcdError::MemberBadURLs`] if the list is empty or a URL is invalid. Return it to the client.
 pub fn parse_peer_urls(urls: &[String]) -> Result<Vec<String>, EtcdError> {
     if urls.is_empty() {
         return Err(EtcdError::MemberBadURLs);
@@ -416,8 +422,7 @@ pub async fn auto_promote_learners(member: Arc<Member>) {
     }
 }
 
-/// Records a membership change as an event.
-fn record_change(change: &Change) {
+fn record_event(change: &Change) {
     let text = match change {
         Change::Add(member) => format!("{:x} added", member.id),
         Change::Remove(id) => format!("{id:x} removed"),
@@ -427,7 +432,6 @@ fn record_change(change: &Change) {
     event(Level::Info, text);
 }
 
-/// The quorum size for this many voters.
 fn quorum_of(voters: usize) -> usize {
     voters / 2 + 1
 }

@@ -1,7 +1,7 @@
 //! Cluster membership: the replicated member list, membership changes and the cluster version.
 
 pub mod changes;
-pub mod directory;
+pub mod member_list;
 pub mod versions;
 
-pub use self::directory::MemberDirectory;
+pub use self::member_list::SharedMemberList;

@@ -35,13 +35,12 @@ fn parse_target(text: &str) -> Result<Version, EtcdError> {
         .map_err(|()| EtcdError::WrongDowngradeVersionFormat)
 }
 
-/// The leader's decision about the cluster version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Decision {
     Keep,
     Set(Version),
     /// The downgrade target is invalid for the cluster or its members.
-    BadTarget,
+    InvalidTarget,
 }
 
 /// Decides the cluster version. `lowest` is the lowest member version, or `None` if a member did not respond.
@@ -57,7 +56,7 @@ fn decide(cluster: Option<Version>, lowest: Option<Version>, target: Option<Vers
         Some(target)
             if target != cluster.one_minor_lower() || target != lowest.one_minor_lower() =>
         {
-            Decision::BadTarget
+            Decision::InvalidTarget
         }
         Some(target) => Decision::Set(target),
         None if cluster.has_major_of(lowest) && cluster < lowest => Decision::Set(lowest),
@@ -74,8 +73,8 @@ impl Member {
     /// Handles the Downgrade RPC.
     ///
     /// # Errors
-    /// `WrongDowngradeVersionFormat`, `ClusterVersionUnavailable`, `InvalidDowngradeTargetVersion`,
-    /// `DowngradeInProcess`, or a timeout.
+    /// `WrongDowngradeVersionFormat` or `InvalidDowngradeTargetVersion`: fix the request. `DowngradeInProcess`: cancel
+    /// the running downgrade first. `ClusterVersionUnavailable` or a timeout: retry.
     pub async fn downgrade(
         &self,
         request: &DowngradeRequest,
@@ -105,7 +104,7 @@ impl Member {
 
     async fn validate_downgrade(&self, target: &str) -> Result<DowngradeResponse, RequestError> {
         let target = parse_target(target)?;
-        if self.directory.current().version().is_none() {
+        if self.member_list.current().version().is_none() {
             return Err(EtcdError::ClusterVersionUnavailable.into());
         }
         self.check_downgrade(target).await?;
@@ -114,12 +113,12 @@ impl Member {
 
     async fn check_downgrade(&self, target: Version) -> Result<(), RequestError> {
         self.replication.linearize().await?;
-        let directory = self.directory.current();
-        let cluster = directory.version().ok_or(EtcdError::ClusterVersionUnavailable)?;
+        let member_list = self.member_list.current();
+        let cluster = member_list.version().ok_or(EtcdError::ClusterVersionUnavailable)?;
         if target != cluster.one_minor_lower() {
             return Err(EtcdError::InvalidDowngradeTargetVersion.into());
         }
-        if directory.downgrade_target.is_some() {
+        if member_list.downgrade_target.is_some() {
             return Err(EtcdError::DowngradeInProcess.into());
         }
         Ok(())
@@ -134,8 +133,8 @@ impl Member {
 
     async fn cancel_downgrade(&self) -> Result<DowngradeResponse, RequestError> {
         self.replication.linearize().await?;
-        let directory = self.directory.current();
-        if directory.downgrade_target.is_some() {
+        let member_list = self.member_list.current();
+        if member_list.downgrade_target.is_some() {
             self.set_downgrade(None).await?;
         } else {
             // etcd only logs this, and reports success.
@@ -156,7 +155,7 @@ impl Member {
     }
 
     fn downgrade_response(&self) -> DowngradeResponse {
-        let version = self.directory.current().version();
+        let version = self.member_list.current().version();
         DowngradeResponse {
             header: Some(self.keyspace.header()),
             version: version.map(Version::short).unwrap_or_default(),
@@ -165,13 +164,13 @@ impl Member {
 
     /// The versions of all members, with `None` for those that do not respond.
     async fn member_versions(&self) -> Vec<Option<Version>> {
-        let directory = self.directory.current();
-        let requests = directory.members.keys().map(|member| async move {
+        let member_list = self.member_list.current();
+        let requests = member_list.members.keys().map(|member| async move {
             if *member == self.replication.member_id {
                 return version::ETCD_VERSION.parse().ok();
             }
             let call = PeerCall::ServerVersion as u32;
-            let timeout = self.replication.report_timeout();
+            let timeout = self.replication.status_timeout();
             let consensus = &self.replication.consensus;
             let response = consensus.call_peer(*member, call, Bytes::new(), timeout);
             let response = response.await.ok()?;
@@ -186,17 +185,17 @@ impl Member {
         let members = self.member_versions().await;
         let lowest =
             if members.contains(&None) { None } else { members.into_iter().flatten().min() };
-        let directory = self.directory.current();
-        let cluster = directory.version();
+        let member_list = self.member_list.current();
+        let cluster = member_list.version();
         if cluster.is_none() && lowest.is_none() && !grace_expired {
             return;
         }
-        match decide(cluster, lowest, directory.downgrade_version()) {
+        match decide(cluster, lowest, member_list.downgrade_version()) {
             Decision::Keep => {}
             Decision::Set(version) => self.set_cluster_version(cluster, version).await,
-            Decision::BadTarget => tracing::error!(
-                "downgrade-target" = directory.downgrade_target,
-                "cluster-version" = directory.cluster_version,
+            Decision::InvalidTarget => tracing::error!(
+                "downgrade-target" = member_list.downgrade_target,
+                "cluster-version" = member_list.cluster_version,
                 "Cannot downgrade from cluster-version to downgrade-target"
             ),
         }
@@ -241,12 +240,12 @@ pub async fn monitor_cluster_version(member: Arc<Member>) {
             }
         }
         // There are no members to poll until the bootstrap has been applied.
-        let is_bootstrapped = !member.directory.current().members.is_empty();
+        let is_bootstrapped = !member.member_list.current().members.is_empty();
         if is_bootstrapped {
             polls += 1;
             member.update_cluster_version(polls > INITIAL_POLLS).await;
         }
-        let is_decided = member.directory.current().version().is_some();
+        let is_decided = member.member_list.current().version().is_some();
         let delay = match (is_bootstrapped, is_decided) {
             (false, _) => BOOTSTRAP_POLL_INTERVAL,
             (true, false) => INITIAL_POLL_INTERVAL,
@@ -264,7 +263,7 @@ pub async fn monitor_downgrade(member: Arc<Member>) {
         return;
     };
     while member.replication.sleep(interval).await {
-        let target = member.directory.current().downgrade_version();
+        let target = member.member_list.current().downgrade_version();
         let Some(target) = target.filter(|_| member.replication.is_leader()) else {
             continue;
         };
@@ -325,7 +324,7 @@ mod tests {
             Decision::Set(Version::new(3, 6))
         );
         assert_eq!(decide(version("3.6.0"), version("3.7.3"), target), Decision::Keep);
-        assert_eq!(decide(version("3.8.0"), version("3.7.3"), target), Decision::BadTarget);
+        assert_eq!(decide(version("3.8.0"), version("3.7.3"), target), Decision::InvalidTarget);
         // After a cancelled downgrade, the version rises again.
         assert_eq!(
             decide(version("3.6.0"), version("3.7.3"), None),

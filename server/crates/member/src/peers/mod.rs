@@ -7,35 +7,35 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use metastore_consensus::{PeerAddress, PeerDirectory};
+use metastore_consensus::{PeerAddress, PeerResolver};
 use metastore_data_directory::identity::SeedMember;
 use metastore_network::ListenUrl;
-use metastore_proto::RequestError;
 use metastore_proto::error_text::EtcdError;
+use metastore_proto::{MemberId, RequestError};
 use metastore_replication::{LeaderCallError, PeerCall, PeerResponse};
 use prost::Message;
 
 use self::transport::address_of;
 use crate::Member;
-use crate::cluster::MemberDirectory;
+use crate::cluster::SharedMemberList;
 
-/// Resolves peer addresses from the replicated directory, falling back to the seeds.
+/// Resolves peer addresses from the replicated member list, falling back to the initial members.
 pub struct Peers {
-    directory: Arc<MemberDirectory>,
+    member_list: Arc<SharedMemberList>,
     seeds: Vec<SeedMember>,
 }
 
 impl Peers {
     /// `seeds` are the members that were known at first startup.
-    pub const fn new(directory: Arc<MemberDirectory>, seeds: Vec<SeedMember>) -> Self {
-        Self { directory, seeds }
+    pub const fn new(member_list: Arc<SharedMemberList>, seeds: Vec<SeedMember>) -> Self {
+        Self { member_list, seeds }
     }
 }
 
-impl PeerDirectory for Peers {
-    fn addresses(&self, member: u64) -> Vec<PeerAddress> {
-        let directory = self.directory.current();
-        let urls = match directory.members.get(&member) {
+impl PeerResolver for Peers {
+    fn addresses(&self, member: MemberId) -> Vec<PeerAddress> {
+        let member_list = self.member_list.current();
+        let urls = match member_list.members.get(&member) {
             Some(member) => &member.peer_urls,
             None => match self.seeds.iter().find(|seed| seed.id == member) {
                 Some(seed) => &seed.peer_urls,
@@ -48,22 +48,15 @@ impl PeerDirectory for Peers {
             .collect()
     }
 
-    fn is_removed(&self, member: u64) -> bool {
-        self.directory.current().removed.contains(&member)
-    }
-
-    fn is_member(&self, member: u64) -> bool {
-        let directory = self.directory.current();
-        directory.members.contains_key(&member)
-            || (!directory.removed.contains(&member)
-                && self.seeds.iter().any(|seed| seed.id == member))
+    fn is_removed(&self, member: MemberId) -> bool {
+        self.member_list.current().removed.contains(&member)
     }
 }
 
 impl Member {
     /// Whether a request's member ID refers to this member. 0 means whichever member the client called.
-    pub(crate) fn is_this_member(&self, id: u64) -> bool {
-        id == 0 || id == self.replication.member_id
+    pub(crate) fn is_this_member(&self, id: MemberId) -> bool {
+        id.0 == 0 || id == self.replication.member_id
     }
 
     /// Forwards a request to a peer and returns its response. The caller must have authorized the client.
@@ -72,13 +65,13 @@ impl Member {
     /// `MemberNotFound`, `Unknown` if the peer is unreachable or times out, or the error that it returned.
     pub(crate) async fn call_member<T: Message + Default>(
         &self,
-        member: u64,
+        member: MemberId,
         call: PeerCall,
         body: Bytes,
         timeout: Duration,
     ) -> Result<T, RequestError> {
-        // Each call target gets a connection, so clients must not be able to invent member IDs.
-        if !self.directory.current().members.contains_key(&member) {
+        // Reject unknown IDs, or a client could make us allocate connection state for arbitrarily many.
+        if !self.member_list.current().members.contains_key(&member) {
             return Err(EtcdError::MemberNotFound.into());
         }
         let consensus = &self.replication.consensus;

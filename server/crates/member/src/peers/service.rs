@@ -9,7 +9,7 @@ use metastore_consensus::{HandlerError, PeerHandler};
 use metastore_network::stream::{BoxedStream, PeekedStream};
 use metastore_proto::internal::MembershipCommand;
 use metastore_proto::peer::{LeaseRenewRequest, LeaseTtlRequest, PeerHashKvRequest};
-use metastore_proto::{LogIndex, version};
+use metastore_proto::{LogIndex, MemberId, version};
 use metastore_replication::{
     LeaderCallError, LeaderOnlyHandler, LeaderOnlyRequest, PeerCall, PeerResponse, ProposeResponse,
     decode_proposal,
@@ -19,7 +19,7 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 use crate::scrub::ScrubRate;
-use crate::state_machine::read_command;
+use crate::state_machine::decode_command;
 use crate::{Member, check_keyspace};
 
 /// Events from consensus that make the process exit.
@@ -50,24 +50,24 @@ impl PeerService {
 
     /// Starts serving calls for `member`.
     pub fn serve(&self, member: &Arc<Member>) {
-        // A second call would mean two members in one process, which startup does not do.
+        // Cannot fail: startup calls this only once.
         let _ = self.member.set(Arc::downgrade(member));
     }
 }
 
 /// Handles a leader-only request.
 async fn handle_as_leader<Req: LeaderOnlyRequest>(
-    host: &impl LeaderOnlyHandler<Req>,
+    handler: &impl LeaderOnlyHandler<Req>,
     body: Bytes,
 ) -> Result<Bytes, HandlerError> {
     let request = Req::decode(body)?;
     check_keyspace(request.keyspace())?;
-    Ok(PeerResponse::write(host.handle(&request).await))
+    Ok(PeerResponse::write(handler.handle(&request).await))
 }
 
 async fn dispatch(
     member: Arc<Member>,
-    from: u64,
+    from: MemberId,
     call: PeerCall,
     body: Bytes,
 ) -> Result<Bytes, HandlerError> {
@@ -92,7 +92,7 @@ async fn dispatch(
         )),
         PeerCall::MoveLeader => {
             let target: [u8; 8] = body[..].try_into().map_err(|_| "invalid body length")?;
-            let moved = member.move_leader(u64::from_be_bytes(target)).await;
+            let moved = member.move_leader(MemberId(u64::from_be_bytes(target))).await;
             Ok(PeerResponse::write(moved.map_err(LeaderCallError::from)))
         }
         PeerCall::HashKv => {
@@ -108,7 +108,7 @@ async fn dispatch(
         PeerCall::Propose => {
             let (term, command) = decode_proposal(body)?;
             // An entry that cannot be applied would make every member crash-loop.
-            if read_command(command.clone())?.request.is_none() {
+            if decode_command(command.clone())?.request.is_none() {
                 return Err("this version does not support the command".into());
             }
             let consensus = &member.replication.consensus;
@@ -128,7 +128,7 @@ async fn dispatch(
 impl PeerHandler for PeerService {
     fn call(
         &self,
-        from: u64,
+        from: MemberId,
         method: u32,
         body: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, HandlerError>> {
@@ -139,7 +139,7 @@ impl PeerHandler for PeerService {
                 .ok_or_else(|| format!("this version does not support the call {method}"))?;
             let member = member.ok_or("this member is still starting")?;
             let response = async move {
-                // The caller has timed out by then, and calls per connection are limited.
+                // Concurrent calls per connection are limited, so free the slot once the caller has timed out.
                 let timeout = match call {
                     PeerCall::Defragment | PeerCall::HashKv | PeerCall::Scrub => Duration::MAX,
                     _ => member.replication.request_timeout(),

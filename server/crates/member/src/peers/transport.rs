@@ -1,6 +1,6 @@
 //! Peer connections over TCP or Unix sockets, with or without TLS.
 //!
-//! Consensus only sees streams. This module creates them.
+//! This module dials and accepts them, and passes them to the consensus crate as byte streams.
 
 use std::io;
 use std::net::IpAddr;
@@ -19,7 +19,7 @@ use metastore_network::stream::{BoxedStream as AnyStream, PeekedStream};
 use metastore_network::tls::{
     self, ClientTls, Endpoint, ServerTls, TlsError, TlsSettings, handshake_error,
 };
-use metastore_network::{Callers, ListenUrl, dial};
+use metastore_network::{ListenUrl, ListenerKind, dial};
 use tokio::io::AsyncReadExt;
 use tokio::net::{TcpStream, UnixStream};
 
@@ -69,19 +69,22 @@ impl PeerDialer {
     /// URL's host. `local_address` is the source address of TCP connections.
     ///
     /// # Errors
-    /// A [`TlsError`] if a certificate, key or CA file is unreadable or invalid.
+    /// A [`TlsError`] if a certificate, key or CA file is unreadable or invalid. Fix the configuration.
     pub fn open(
         settings: &TlsSettings,
         server_name: Option<String>,
         local_address: Option<IpAddr>,
     ) -> Result<Self, TlsError> {
-        Ok(Self { tls: Arc::new(ClientTls::open(settings)?.expecting(server_name)), local_address })
+        Ok(Self {
+            tls: Arc::new(ClientTls::open(settings)?.with_server_name(server_name)),
+            local_address,
+        })
     }
 
     /// Connects to a peer. The caller applies the timeout.
     ///
     /// # Errors
-    /// An I/O error if connecting or the TLS handshake fails.
+    /// An I/O error if connecting or the TLS handshake fails. Retry with backoff.
     pub async fn dial(&self, address: &PeerAddress) -> io::Result<BoxedStream> {
         match address {
             PeerAddress::Tcp { host, port, encrypted } => {
@@ -122,7 +125,7 @@ impl Connector for PeerDialer {
     }
 }
 
-/// Formats a dial error the way Go does.
+/// Formats a dial error like Go's `net.Dial`, to match etcd's logs.
 fn dial_error(address: &PeerAddress, error: &io::Error) -> io::Error {
     let network = match address {
         PeerAddress::Tcp { .. } => "tcp",
@@ -143,13 +146,13 @@ fn dial_error(address: &PeerAddress, error: &io::Error) -> io::Error {
 /// Loads the server-side peer TLS configuration, or returns `None` if no certificate is configured.
 ///
 /// # Errors
-/// A [`TlsError`] if a certificate, key or CA file is unreadable or invalid.
+/// A [`TlsError`] if a certificate, key or CA file is unreadable or invalid. Fix the configuration.
 pub fn server_tls(settings: &TlsSettings) -> Result<Option<Arc<ServerTls>>, TlsError> {
     if settings.is_empty() {
         return Ok(None);
     }
     let tls = ServerTls::open(settings, Endpoint::Peer, PROTOCOLS)?
-        .checking_addresses(!settings.skip_client_san_verification);
+        .with_san_verification(!settings.skip_client_san_verification);
     Ok(Some(Arc::new(tls)))
 }
 
@@ -159,11 +162,10 @@ pub struct PeerSocket {
     pub socket: BoundSocket,
     /// The TLS configuration, if TLS is enabled.
     pub tls: Option<Arc<ServerTls>>,
-    /// Whether plaintext is accepted. If TLS is too, the first byte of a connection tells them apart.
+    /// Whether plaintext is accepted. If `tls` is also set, a connection's first byte selects the protocol.
     pub insecure: bool,
 }
 
-/// Accepts peer connections.
 struct PeerListener {
     socket: Socket,
     tls: Option<Arc<ServerTls>>,
@@ -181,7 +183,7 @@ async fn detect_tls(mut stream: AnyStream) -> io::Result<(bool, AnyStream)> {
 /// Registers bound sockets with the current runtime.
 ///
 /// # Errors
-/// An I/O error if a socket cannot be registered.
+/// An I/O error if a socket cannot be registered. Do not start the member.
 pub fn listeners(
     sockets: Vec<PeerSocket>,
     handler: &Arc<dyn PeerHandler>,
@@ -190,7 +192,7 @@ pub fn listeners(
         .into_iter()
         .map(|PeerSocket { socket, tls, insecure }| {
             Ok(Box::new(PeerListener {
-                socket: socket.register(Callers::Members)?,
+                socket: socket.register(ListenerKind::Peers)?,
                 tls,
                 insecure,
                 handler: Arc::clone(handler),

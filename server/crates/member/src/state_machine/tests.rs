@@ -9,7 +9,6 @@ use futures::FutureExt;
 use metastore_consensus::state_machine::StateMachine as _;
 use metastore_data_directory::engines::EngineKind;
 use metastore_keyspace::StateOptions;
-use metastore_proto::KeyValue;
 use metastore_proto::authpb::Permission;
 use metastore_proto::etcdserverpb::compare::TargetUnion;
 use metastore_proto::etcdserverpb::request_op::Request as Operation;
@@ -25,6 +24,7 @@ use metastore_proto::internal::{
     MemberPublish, MirrorBatch, UserAddCommand,
 };
 use metastore_proto::mvccpb::Event;
+use metastore_proto::{KeyValue, MemberId};
 use metastore_store::validate;
 use metastore_tokens::TokenProvider;
 use metastore_watch::HubOptions;
@@ -66,7 +66,7 @@ fn open(kind: EngineKind, dir: &Path) -> Arc<StateMachine> {
     let pending_requests = PendingRequests::new(1);
     let state = State::open(engine, TokenProvider::None, None, pending_requests, options).unwrap();
     let pending_requests = PendingRequests::new(1);
-    Arc::new(StateMachine::open(1, engines, Arc::new(state), pending_requests).unwrap())
+    Arc::new(StateMachine::open(MemberId(1), engines, Arc::new(state), pending_requests).unwrap())
 }
 
 impl Member {
@@ -162,11 +162,11 @@ fn an_entry_with_an_unknown_field_stops_the_member() {
         })),
         ..Command::default()
     };
-    let after = |known: Vec<u8>| Bytes::from([&known[..], &UNKNOWN].concat());
+    let with_unknown_field = |known: Vec<u8>| Bytes::from([&known[..], &UNKNOWN].concat());
     for payload in [
-        EntryPayload::Command(after(Vec::new())),
-        EntryPayload::Command(after(put.encode_to_vec())),
-        EntryPayload::Membership(after(Vec::new())),
+        EntryPayload::Command(with_unknown_field(Vec::new())),
+        EntryPayload::Command(with_unknown_field(put.encode_to_vec())),
+        EntryPayload::Membership(with_unknown_field(Vec::new())),
     ] {
         let error = member.apply_payload(payload).unwrap_err().to_string();
         assert!(error.contains("version of its leader"), "{error}");
@@ -188,7 +188,7 @@ fn every_valid_transaction_can_be_decoded() {
             accepted += 1;
             let command =
                 Command { request: Some(Request::Txn(request.clone())), ..Command::default() };
-            read_command(command.encode_to_vec().into()).unwrap();
+            decode_command(command.encode_to_vec().into()).unwrap();
         }
     }
     assert!(accepted > 30, "{accepted}");
@@ -316,9 +316,9 @@ fn a_mutated_command_is_rejected_or_applied() {
         // Use fresh members: most commands are rejected once auth is enabled.
         .flat_map(|member| std::iter::repeat_n(Rc::new(member), 200));
     metastore_mutations::mutated(&corpus, &[], |bytes| {
-        if let Ok(command) = read_command(Bytes::copy_from_slice(bytes)) {
+        if let Ok(command) = decode_command(Bytes::copy_from_slice(bytes)) {
             let member = members.next().expect("the iterator is infinite");
-            member.apply_command(&command).expect("it can be applied");
+            member.apply_command(&command).expect("a decodable command can be applied");
         }
     });
 }
@@ -344,7 +344,7 @@ fn a_lease_granted_just_before_a_cutover_survives_it() {
     assert_eq!(lease.map(|lease| lease.granted_ttl), Some(60));
 }
 
-/// A lagging member applies the last revision and the final step in one batch.
+/// A lagging member applies the last revision and the cutover's `End` step in one batch.
 #[test]
 fn the_last_mirrored_revision_is_published_only_once_readable() {
     let member = Member::new(EngineKind::Memory);
@@ -393,13 +393,13 @@ fn the_last_mirrored_revision_is_published_only_once_readable() {
 #[test]
 fn an_installed_snapshot_becomes_the_current_one() {
     for kind in ENGINES {
-        for has_an_older_one in [false, true] {
+        for has_older_snapshot in [false, true] {
             let first = Member::new(kind);
             first.put(10);
             first.machine.build_snapshot().unwrap();
 
             let second = Member::new(kind);
-            if has_an_older_one {
+            if has_older_snapshot {
                 second.put(5);
                 second.machine.build_snapshot().unwrap();
             }
@@ -437,7 +437,7 @@ fn a_concurrent_build_does_not_replace_a_newer_snapshot() {
         follower.assert_snapshot_is_current();
         eventually("the older snapshot is removed", || follower.snapshot_count() == 1);
 
-        // A crash may leave both.
+        // A crash may leave both the older and the newer snapshot on disk.
         let other = Member::new(kind);
         other.put(5);
         let engine = other.machine.keyspace().reader().engine();
@@ -451,7 +451,7 @@ fn a_concurrent_build_does_not_replace_a_newer_snapshot() {
 }
 
 #[test]
-fn replacing_a_snapshot_at_the_same_index_leaves_no_gap() {
+fn snapshot_can_be_replaced_at_the_same_index() {
     for kind in ENGINES {
         let member = Member::new(kind);
         member.put(5);
@@ -459,10 +459,10 @@ fn replacing_a_snapshot_at_the_same_index_leaves_no_gap() {
         // As after a defragmentation.
         let second = member.machine.build_snapshot().unwrap();
         assert_eq!(first.applied, second.applied);
-        assert!(first.directory.exists(), "it is still in use here");
+        assert!(first.directory.exists(), "the first snapshot is still referenced");
         assert!(second.directory.exists());
         drop((first, second));
-        eventually("the first one is removed", || member.snapshot_count() == 1);
+        eventually("the older snapshot is removed", || member.snapshot_count() == 1);
         let member = member.restart();
         member.assert_snapshot_is_current();
 
@@ -473,7 +473,7 @@ fn replacing_a_snapshot_at_the_same_index_leaves_no_gap() {
 }
 
 #[test]
-fn a_replaced_database_is_removed_when_its_last_reader_is_done() {
+fn replaced_database_is_kept_until_readers_finish() {
     let leader = Member::new(EngineKind::RocksDb);
     leader.put(10);
     leader.machine.build_snapshot().unwrap();
@@ -499,7 +499,7 @@ fn compact_in_background(member: &Member) -> thread::JoinHandle<()> {
     })
 }
 
-async fn compacted(member: &Member, revision: i64) {
+async fn wait_for_compaction(member: &Member, revision: i64) {
     let finished = member.machine.keyspace().compaction.wait_finished(revision);
     let in_time = tokio::time::timeout(TIMEOUT, finished).await;
     in_time.unwrap_or_else(|_| panic!("still waiting for the compaction at {revision}"));
@@ -517,15 +517,15 @@ async fn a_pending_compaction_in_a_snapshot_is_resumed() {
         follower.put(5);
         let earlier = follower.compact();
         let thread = compact_in_background(&follower);
-        compacted(&follower, earlier).await;
+        wait_for_compaction(&follower, earlier).await;
         follower.install_from(&leader);
-        compacted(&follower, revision).await;
+        wait_for_compaction(&follower, revision).await;
         follower.machine.keyspace().compaction.close();
         thread.join().unwrap();
     }
 }
 
-/// Members compare these hashes, and a mismatch raises an alarm.
+/// Members compare compaction hashes, and a mismatch raises an alarm.
 #[tokio::test]
 async fn a_compaction_finished_in_a_snapshot_is_not_hashed() {
     for kind in ENGINES {
@@ -542,7 +542,7 @@ async fn a_compaction_finished_in_a_snapshot_is_not_hashed() {
         assert_eq!(follower.compact(), revision);
         follower.install_from(&leader);
         let thread = compact_in_background(&follower);
-        compacted(&follower, revision).await;
+        wait_for_compaction(&follower, revision).await;
         assert_eq!(follower.machine.keyspace().compaction.hash(revision), None);
         follower.machine.keyspace().compaction.close();
         thread.join().unwrap();
@@ -553,6 +553,6 @@ async fn a_compaction_finished_in_a_snapshot_is_not_hashed() {
 fn an_unknown_cutover_step_is_rejected() {
     let step = metastore_proto::internal::CutoverStep { step: 100, ..Default::default() };
     let command = Command { request: Some(Request::CutoverStep(step)), ..Command::default() };
-    let error = read_command(command.encode_to_vec().into()).unwrap_err();
+    let error = decode_command(command.encode_to_vec().into()).unwrap_err().to_string();
     assert!(error.contains("a newer version wrote it"), "{error}");
 }

@@ -7,10 +7,7 @@ use hickory_resolver::TokioResolver;
 use hickory_resolver::proto::rr::RData;
 use metastore_certificates::Certificate;
 
-/// Checks a certificate's subject alternative names against an address. A certificate without any always passes.
-///
-/// # Errors
-/// Go's error message if no name matches.
+/// Checks a certificate's subject alternative names against an address. A certificate without SANs always passes.
 pub(super) async fn check(certificate: &Certificate, address: IpAddr) -> Result<(), String> {
     let addresses: Vec<_> = certificate.ip_addresses().collect();
     let dns_names: Vec<_> = certificate.dns_names().collect();
@@ -18,7 +15,7 @@ pub(super) async fn check(certificate: &Certificate, address: IpAddr) -> Result<
         return Ok(());
     }
     if !addresses.is_empty() {
-        if certificate.is_for(&address.to_string()) {
+        if certificate.matches_host(&address.to_string()) {
             return Ok(());
         }
         if dns_names.is_empty() {
@@ -60,7 +57,6 @@ pub(super) async fn check(certificate: &Certificate, address: IpAddr) -> Result<
     ))
 }
 
-/// Performs a reverse DNS lookup.
 async fn reverse_lookup(address: IpAddr) -> Result<Vec<String>, String> {
     let resolver = TokioResolver::builder_tokio()
         .and_then(|builder| builder.build())

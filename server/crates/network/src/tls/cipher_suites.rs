@@ -6,7 +6,7 @@ use rustls::crypto::ring::cipher_suite as suites;
 use super::TlsError;
 
 /// The supported suites. As in Go, TLS 1.3 suites are always enabled.
-const KNOWN: &[(&str, SupportedCipherSuite)] = &[
+const SUPPORTED: &[(&str, SupportedCipherSuite)] = &[
     ("TLS_AES_128_GCM_SHA256", suites::TLS13_AES_128_GCM_SHA256),
     ("TLS_AES_256_GCM_SHA384", suites::TLS13_AES_256_GCM_SHA384),
     ("TLS_CHACHA20_POLY1305_SHA256", suites::TLS13_CHACHA20_POLY1305_SHA256),
@@ -30,7 +30,7 @@ const KNOWN: &[(&str, SupportedCipherSuite)] = &[
     ("TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305", suites::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256),
 ];
 
-/// Go suites that we do not support: those without forward secrecy, and CBC, 3DES and RC4.
+/// Suites that etcd accepts but we reject, because they lack forward secrecy or use CBC, 3DES or RC4.
 const WEAK: &[&str] = &[
     "TLS_RSA_WITH_RC4_128_SHA",
     "TLS_RSA_WITH_3DES_EDE_CBC_SHA",
@@ -51,7 +51,7 @@ const WEAK: &[&str] = &[
 ];
 
 fn find(name: &str) -> Result<SupportedCipherSuite, TlsError> {
-    if let Some((_, suite)) = KNOWN.iter().find(|(known, _)| *known == name) {
+    if let Some((_, suite)) = SUPPORTED.iter().find(|(known, _)| *known == name) {
         return Ok(*suite);
     }
     if WEAK.contains(&name) {
@@ -63,7 +63,7 @@ fn find(name: &str) -> Result<SupportedCipherSuite, TlsError> {
 /// Validates cipher suite names.
 ///
 /// # Errors
-/// etcd's message for an unknown name, or advice to remove an insecure suite.
+/// [`TlsError::UnknownCipherSuite`] or [`TlsError::WeakCipherSuite`]. Remove the name from the list.
 pub fn check_names(names: &[String]) -> Result<(), TlsError> {
     names.iter().try_for_each(|name| find(name).map(|_| ()))
 }
@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_match_go() {
+    fn unknown_and_weak_suites_are_rejected() {
         let names = |names: &[&str]| names.iter().map(ToString::to_string).collect::<Vec<_>>();
         assert_eq!(check_names(&names(&["TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"])), Ok(()));
         assert_eq!(
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_restricts_tls_1_2_only() {
+    fn configured_suites_only_restrict_tls_1_2() {
         let all = select(&[]).expect("all");
         let one = select(&["TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256".to_owned()]).expect("known");
         let tls12_count = |suites: &[SupportedCipherSuite]| {

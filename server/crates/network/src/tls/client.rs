@@ -13,8 +13,8 @@ use tokio_rustls::TlsConnector;
 
 use super::TlsSettings;
 use super::identity::Identity;
-use super::server::{files, provider, versions};
-use super::trust::{Trust, with_certificate_errors};
+use super::server::{key_pair_paths, provider, versions};
+use super::verifier::{Verifier, with_certificate_errors};
 use super::{TlsError, text};
 use crate::stream::BoxedStream;
 
@@ -31,9 +31,9 @@ impl ClientTls {
     /// # Errors
     /// A [`TlsError`], with etcd's message, if a file is unreadable or invalid.
     pub fn open(settings: &TlsSettings) -> Result<Self, TlsError> {
-        let trust = Trust::open(settings)?;
-        let verifier = server_verifier(move |presented, intermediates, host, now| {
-            trust.verify_server(presented, intermediates, host, now)
+        let verifier = Verifier::open(settings)?;
+        let verifier = server_verifier(move |leaf, intermediates, host, now| {
+            verifier.verify_server(leaf, intermediates, host, now)
         });
         let builder = ClientConfig::builder_with_provider(provider(settings)?)
             .with_protocol_versions(&versions(settings))?
@@ -42,7 +42,7 @@ impl ClientTls {
         let mut config = if settings.is_empty() {
             builder.with_no_client_auth()
         } else {
-            let (cert, key) = files(settings)?;
+            let (cert, key) = key_pair_paths(settings)?;
             let (cert, key) = match (&settings.client_cert_file, &settings.client_key_file) {
                 (Some(cert), Some(key)) => (cert.as_path(), key.as_path()),
                 (None, None) => (cert, key),
@@ -67,14 +67,14 @@ impl ClientTls {
 
     /// Expects this name in every server certificate, regardless of the URL. etcd does this for DNS discovery.
     #[must_use]
-    pub fn expecting(mut self, server_name: Option<String>) -> Self {
+    pub fn with_server_name(mut self, server_name: Option<String>) -> Self {
         self.server_name = server_name;
         self
     }
 
     /// Sets the ALPN protocols.
     #[must_use]
-    pub fn offering(mut self, protocols: &[&str]) -> Self {
+    pub fn with_alpn(mut self, protocols: &[&str]) -> Self {
         let mut config = ClientConfig::clone(&self.config);
         config.alpn_protocols =
             protocols.iter().map(|protocol| protocol.as_bytes().to_vec()).collect();
@@ -85,7 +85,7 @@ impl ClientTls {
     /// Performs the handshake with `host`. The caller applies the timeout.
     ///
     /// # Errors
-    /// An I/O error, with Go's message, if either side rejects the other's certificate or the connection fails.
+    /// An I/O error, worded as in etcd, if either side rejects the other's certificate or the connection fails.
     pub fn connect<'a>(
         &'a self,
         stream: BoxedStream,
@@ -93,7 +93,7 @@ impl ClientTls {
     ) -> BoxFuture<'a, io::Result<BoxedStream>> {
         async move {
             let host = self.server_name.as_deref().unwrap_or(host);
-            // Addresses in certificates have no zone.
+            // Strip the IPv6 zone, which IP SANs do not include.
             let host = host.split_once('%').map_or(host, |(address, _)| address);
             let name = ServerName::try_from(host.to_owned())
                 .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;

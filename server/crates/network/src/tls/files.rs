@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use super::TlsError;
 use super::text::open_error;
 
-/// A file younger than this is always reread, because two writes in one clock tick have the same timestamp.
+/// A file modified within this period is always reread, because two writes in one clock tick get the same timestamp.
 const SETTLED_AFTER: Duration = Duration::from_secs(1);
 
 /// Metadata for detecting changes, or `None` if the file is missing.
@@ -45,7 +45,7 @@ impl FileStamp {
         let Ok(seconds) = u64::try_from(metadata.changed.0) else {
             return true;
         };
-        let changed = SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
+        let changed = SystemTime::UNIX_EPOCH + Duration::from_secs(seconds + 1);
         now.duration_since(changed).is_ok_and(|age| age > SETTLED_AFTER)
     }
 }
@@ -57,7 +57,7 @@ pub(super) struct WatchedFiles<T> {
     paths: Vec<PathBuf>,
     parse: Parse<T>,
     current: ArcSwap<Version<T>>,
-    reading: Mutex<()>,
+    reload_lock: Mutex<()>,
 }
 
 struct Version<T> {
@@ -68,10 +68,6 @@ struct Version<T> {
 }
 
 impl<T: Send + Sync + 'static> WatchedFiles<T> {
-    /// Reads the files for the first time.
-    ///
-    /// # Errors
-    /// Go's message if a file cannot be read, or the error from `parse`.
     pub(super) fn open(
         paths: Vec<PathBuf>,
         parse: impl Fn(&[Vec<u8>]) -> Result<T, TlsError> + Send + Sync + 'static,
@@ -83,7 +79,7 @@ impl<T: Send + Sync + 'static> WatchedFiles<T> {
             paths,
             parse: Box::new(parse),
             current: ArcSwap::from_pointee(Version { stamps, is_settled, contents, value }),
-            reading: Mutex::new(()),
+            reload_lock: Mutex::new(()),
         })
     }
 
@@ -99,19 +95,19 @@ impl<T: Send + Sync + 'static> WatchedFiles<T> {
     }
 
     fn reload(&self, stamps: Vec<FileStamp>, is_settled: bool) -> Arc<T> {
-        let _guard = self.reading.lock();
+        let _guard = self.reload_lock.lock();
         let current = self.current.load_full();
-        let is_known = current.stamps == stamps;
+        let is_unchanged = current.stamps == stamps;
         let (contents, value) = match read(&self.paths) {
             Ok(contents) if contents == current.contents => (contents, Arc::clone(&current.value)),
             Ok(contents) => match (self.parse)(&contents) {
                 Ok(value) => {
-                    tracing::info!(files = ?self.paths, "read changed TLS files");
+                    tracing::info!(files = ?self.paths, "reloaded TLS files");
                     (contents, Arc::new(value))
                 }
-                Err(error) => self.keep_previous(&current, is_known, &error),
+                Err(error) => self.keep_previous(&current, is_unchanged, &error),
             },
-            Err(error) => self.keep_previous(&current, is_known, &error),
+            Err(error) => self.keep_previous(&current, is_unchanged, &error),
         };
         self.current.store(Arc::new(Version {
             stamps,
@@ -125,10 +121,10 @@ impl<T: Send + Sync + 'static> WatchedFiles<T> {
     fn keep_previous(
         &self,
         current: &Version<T>,
-        is_known: bool,
+        is_unchanged: bool,
         error: &TlsError,
     ) -> (Vec<Vec<u8>>, Arc<T>) {
-        if !is_known {
+        if !is_unchanged {
             tracing::warn!(
                 files = ?self.paths,
                 error = error.to_string(),
@@ -155,10 +151,10 @@ fn read(paths: &[PathBuf]) -> Result<Vec<Vec<u8>>, TlsError> {
 mod tests {
     use super::*;
 
-    fn number(contents: &[Vec<u8>]) -> Result<u32, TlsError> {
+    fn parse_number(contents: &[Vec<u8>]) -> Result<u32, TlsError> {
         String::from_utf8_lossy(&contents[0])
             .parse()
-            .map_err(|_| TlsError::Settings("no number".into()))
+            .map_err(|_| TlsError::Settings("not a number".into()))
     }
 
     #[test]
@@ -166,9 +162,9 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("number");
         std::fs::write(&path, "1").expect("written");
-        let watched = WatchedFiles::open(vec![path.clone()], number).expect("readable");
+        let watched = WatchedFiles::open(vec![path.clone()], parse_number).expect("readable");
         assert_eq!(*watched.get(), 1);
-        // Same length, within the same tick of the clock.
+        // This write may change neither the size nor the timestamp.
         std::fs::write(&path, "2").expect("written");
         assert_eq!(*watched.get(), 2);
         std::fs::write(&path, "x").expect("written");
@@ -180,9 +176,10 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_file_fails_with_the_go_message() {
-        let Err(error) = WatchedFiles::open(vec![PathBuf::from("/nowhere/a.pem")], number) else {
-            panic!("there is no such file");
+    fn a_missing_file_fails_with_the_etcd_message() {
+        let Err(error) = WatchedFiles::open(vec![PathBuf::from("/nowhere/a.pem")], parse_number)
+        else {
+            panic!("opening a missing file should fail");
         };
         assert_eq!(error.to_string(), "open /nowhere/a.pem: no such file or directory");
     }

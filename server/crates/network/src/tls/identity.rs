@@ -19,10 +19,7 @@ pub(super) struct Identity {
 }
 
 impl Identity {
-    /// Reads both files.
-    ///
-    /// # Errors
-    /// Go's message if a file cannot be read, or the key does not match the certificate.
+    /// Fails if a file is unreadable or the key does not match the certificate.
     pub(super) fn open(cert_file: &Path, key_file: &Path) -> Result<Self, TlsError> {
         let paths: Vec<PathBuf> = vec![cert_file.to_owned(), key_file.to_owned()];
         Ok(Self {

@@ -3,10 +3,8 @@
 //! A listener or dialer passes [`TlsSettings`] and gets a [`ServerTls`] or a [`ClientTls`].
 //!
 //! Every handshake checks for changed files (one `stat` each), so certificates, keys, CAs and CRLs can be rotated at
-//! any time. If a file is invalid, we log a warning and keep the previous contents, since it is probably being
+//! any time. If a file is invalid, we log a warning and keep the previous contents, since the file is probably being
 //! replaced.
-//!
-//! `text` reproduces the error messages that etcd gets from Go's TLS library.
 
 mod addresses;
 mod cipher_suites;
@@ -19,7 +17,7 @@ mod self_signed;
 mod server;
 mod settings;
 mod text;
-mod trust;
+mod verifier;
 
 use std::path::Path;
 
@@ -35,7 +33,7 @@ pub use server::{AcceptedConnection, Endpoint, Remote, ServerTls};
 pub use settings::{TlsSettings, TlsVersion};
 pub use text::{handshake_error, open_error};
 
-/// A TLS configuration error, or a revoked certificate.
+/// A TLS configuration error, or a revoked certificate. Not retryable until the settings or files change.
 #[derive(Debug, PartialEq, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum TlsError {
@@ -73,5 +71,5 @@ pub fn common_name(cert_file: &Path) -> Result<String, TlsError> {
         .map_err(|error| TlsError::Unreadable(open_error(cert_file, &error)))?;
     let certificate = CertificateDer::from_pem_slice(&contents)
         .map_err(|error| ParseError::Certificate(error.to_string()))?;
-    Ok(metastore_certificates::Certificate::read(&certificate)?.common_name)
+    Ok(metastore_certificates::Certificate::from_der(&certificate)?.common_name)
 }

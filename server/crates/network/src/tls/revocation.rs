@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
-use metastore_certificates::{Certificate, significant};
+use metastore_certificates::{Certificate, strip_leading_zeros};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
 use x509_parser::prelude::{CertificateRevocationList, FromDer};
@@ -28,7 +28,7 @@ impl Revocations {
             tracing::warn!(
                 %error,
                 "the certificate revocation list cannot be read; connections with a certificate \
-                 are rejected until it can"
+                 are rejected until it is readable"
             );
         }
         revocations
@@ -44,14 +44,11 @@ impl Revocations {
         Ok(serials)
     }
 
-    /// Rejects a chain that contains a revoked certificate.
-    ///
-    /// # Errors
-    /// etcd's message for a revoked certificate, or the reason why the CRL cannot be read.
+    /// Rejects a chain that contains a revoked certificate. Rejects every chain until the CRL has been loaded.
     pub(super) fn check(&self, chain: &[CertificateDer<'_>]) -> Result<(), TlsError> {
         let serials = self.serials()?;
         for certificate in chain {
-            let serial = Certificate::read(certificate)?.serial;
+            let serial = Certificate::from_der(certificate)?.serial;
             if serials.contains(&serial) {
                 let hexadecimal: String = serial.iter().map(|byte| format!("{byte:02x}")).collect();
                 return Err(TlsError::Revoked(hexadecimal));
@@ -70,7 +67,7 @@ fn parse(contents: &[u8]) -> Result<HashSet<Vec<u8>>, TlsError> {
         vec![CertificateRevocationListDer::from(contents.to_vec())]
     };
     if lists.is_empty() {
-        return Err(TlsError::RevocationList("no list in the file".to_owned()));
+        return Err(TlsError::RevocationList("the file contains no CRL".to_owned()));
     }
     let mut serials = HashSet::new();
     for list in &lists {
@@ -78,7 +75,7 @@ fn parse(contents: &[u8]) -> Result<HashSet<Vec<u8>>, TlsError> {
             .map_err(|error| TlsError::RevocationList(error.to_string()))?;
         serials.extend(
             list.iter_revoked_certificates()
-                .map(|revoked| significant(revoked.raw_serial()).to_vec()),
+                .map(|revoked| strip_leading_zeros(revoked.raw_serial()).to_vec()),
         );
     }
     Ok(serials)

@@ -84,7 +84,7 @@ pub fn generate(
 fn is_valid_now(cert_file: &Path) -> bool {
     CertificateDer::from_pem_file(cert_file)
         .ok()
-        .and_then(|certificate| Certificate::read(&certificate).ok())
+        .and_then(|certificate| Certificate::from_der(&certificate).ok())
         .is_some_and(|certificate| certificate.is_valid_at(UnixTime::now()))
 }
 
@@ -135,7 +135,7 @@ mod tests {
         let first = generate(&dir, &hosts, 1).expect("generated");
         let text = std::fs::read(&first.cert_file).expect("readable");
         let certificate = CertificateDer::from_pem_slice(&text).expect("a certificate");
-        let certificate = Certificate::read(&certificate).expect("a certificate");
+        let certificate = Certificate::from_der(&certificate).expect("a certificate");
         assert_eq!(certificate.dns_names().collect::<Vec<_>>(), ["a.example"]);
         assert_eq!(certificate.ip_addresses().count(), 1);
         assert_eq!(generate(&dir, &hosts, 1), Ok(first.clone()));

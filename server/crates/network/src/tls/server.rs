@@ -21,7 +21,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::identity::Identity;
 use super::revocation::Revocations;
-use super::trust::{Trust, with_certificate_errors};
+use super::verifier::{Verifier, with_certificate_errors};
 use super::{TlsError, addresses, cipher_suites, text};
 use super::{TlsSettings, TlsVersion};
 use crate::stream::BoxedStream;
@@ -49,10 +49,10 @@ pub struct AcceptedConnection {
 /// Performs server handshakes.
 pub struct ServerTls {
     acceptor: TlsAcceptor,
-    handshakes: Handle,
+    handshake_runtime: Handle,
     revocations: Option<Revocations>,
     endpoint: Endpoint,
-    checks_addresses: bool,
+    verifies_sans: bool,
 }
 
 /// Starts a runtime for handshakes, which lives as long as the process.
@@ -76,7 +76,6 @@ pub(super) fn provider(settings: &TlsSettings) -> Result<Arc<CryptoProvider>, Tl
     Ok(Arc::new(provider))
 }
 
-/// The configured protocol versions.
 pub(super) fn versions(settings: &TlsSettings) -> Vec<&'static SupportedProtocolVersion> {
     let min_version = settings.min_version.unwrap_or(TlsVersion::Tls12);
     let max_version = settings.max_version.unwrap_or(TlsVersion::Tls13);
@@ -87,8 +86,7 @@ pub(super) fn versions(settings: &TlsSettings) -> Vec<&'static SupportedProtocol
         .collect()
 }
 
-/// The certificate and key paths.
-pub(super) fn files(settings: &TlsSettings) -> Result<(&Path, &Path), TlsError> {
+pub(super) fn key_pair_paths(settings: &TlsSettings) -> Result<(&Path, &Path), TlsError> {
     match (&settings.cert_file, &settings.key_file) {
         (Some(cert), Some(key)) => Ok((cert, key)),
         (cert, key) => {
@@ -114,13 +112,13 @@ impl ServerTls {
         endpoint: Endpoint,
         protocols: &[&str],
     ) -> Result<Self, TlsError> {
-        let (cert_file, key_file) = files(settings)?;
+        let (cert_file, key_file) = key_pair_paths(settings)?;
         let identity = Arc::new(Identity::open(cert_file, key_file)?);
         let requires_certificates = settings.requires_client_certificates();
         let builder = ServerConfig::builder_with_provider(provider(settings)?)
             .with_protocol_versions(&versions(settings))?;
         let builder = if requires_certificates {
-            builder.with_client_cert_verifier(Arc::new(Trust::open(settings)?))
+            builder.with_client_cert_verifier(Arc::new(Verifier::open(settings)?))
         } else {
             builder.with_client_cert_verifier(Arc::new(NoClientAuth))
         };
@@ -134,22 +132,22 @@ impl ServerTls {
         }
         Ok(Self {
             acceptor: TlsAcceptor::from(Arc::new(config)),
-            handshakes: start_handshake_runtime()
+            handshake_runtime: start_handshake_runtime()
                 .map_err(|error| TlsError::Settings(error.to_string()))?,
             revocations: settings.crl_file.as_deref().map(Revocations::new),
             endpoint,
-            checks_addresses: false,
+            verifies_sans: false,
         })
     }
 
     /// Requires a client certificate's subject alternative names, if any, to match the remote address.
     #[must_use]
-    pub fn checking_addresses(mut self, checks: bool) -> Self {
-        self.checks_addresses = checks;
+    pub fn with_san_verification(mut self, enabled: bool) -> Self {
+        self.verifies_sans = enabled;
         self
     }
 
-    /// Performs the handshake. On failure, logs etcd's message and returns `None`.
+    /// Performs the handshake. On failure, logs the rejection as etcd does and returns `None`.
     pub fn accept<'a>(
         &'a self,
         stream: BoxedStream,
@@ -164,7 +162,7 @@ impl ServerTls {
         remote: &Remote,
     ) -> Option<AcceptedConnection> {
         let handshake = with_certificate_errors(self.acceptor.accept(stream));
-        let handshake = AbortOnDropHandle::new(self.handshakes.spawn(handshake));
+        let handshake = AbortOnDropHandle::new(self.handshake_runtime.spawn(handshake));
         let handshake = async { handshake.await? };
         let stream = match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await {
             Ok(Ok(stream)) => stream,
@@ -182,23 +180,23 @@ impl ServerTls {
         let Some(chain) = connection.peer_certificates().filter(|chain| !chain.is_empty()) else {
             return Some(AcceptedConnection { stream, common_name: None });
         };
-        let certificate = match Certificate::read(&chain[0]) {
+        let certificate = match Certificate::from_der(&chain[0]) {
             Ok(certificate) => certificate,
-            Err(problem) => {
-                self.log_rejection(remote, &problem.to_string(), None, "", false);
+            Err(reason) => {
+                self.log_rejection(remote, &reason.to_string(), None, "", false);
                 return None;
             }
         };
-        let mut problem = None;
-        if let (true, Some(address)) = (self.checks_addresses, remote.address) {
-            problem = addresses::check(&certificate, address.ip()).await.err();
+        let mut reason = None;
+        if let (true, Some(address)) = (self.verifies_sans, remote.address) {
+            reason = addresses::check(&certificate, address.ip()).await.err();
         }
-        if let (None, Some(revocations)) = (&problem, &self.revocations) {
-            problem = revocations.check(chain).err().map(|error| error.to_string());
+        if let (None, Some(revocations)) = (&reason, &self.revocations) {
+            reason = revocations.check(chain).err().map(|error| error.to_string());
         }
-        if let Some(problem) = problem {
+        if let Some(reason) = reason {
             let server_name = connection.server_name().unwrap_or_default().to_owned();
-            self.log_rejection(remote, &problem, Some(&certificate), &server_name, false);
+            self.log_rejection(remote, &reason, Some(&certificate), &server_name, false);
             return None;
         }
         Some(AcceptedConnection { stream, common_name: Some(certificate.common_name) })

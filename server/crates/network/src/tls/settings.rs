@@ -15,10 +15,10 @@ pub enum TlsVersion {
 }
 
 impl TlsVersion {
-    /// Parses `TLS1.2` or `TLS1.3`. The empty string gives `None`.
+    /// Parses `TLS1.2` or `TLS1.3`. Returns `None` for an empty string.
     ///
     /// # Errors
-    /// etcd's message for any other value.
+    /// [`TlsError::UnknownVersion`] for any other value. Fix the option.
     pub fn parse(text: &str) -> Result<Option<Self>, TlsError> {
         match text {
             "" => Ok(None),
@@ -62,7 +62,7 @@ pub struct TlsSettings {
     pub min_version: Option<TlsVersion>,
     /// `--tls-max-version`. Defaults to the latest.
     pub max_version: Option<TlsVersion>,
-    /// `--cipher-suites`, Go's names; empty means all.
+    /// `--cipher-suites`, named as in Go's `crypto/tls`; empty means all.
     pub cipher_suites: Vec<String>,
 }
 

@@ -1,11 +1,11 @@
-//! Go's messages for file and handshake errors, which operators and scripts search for.
+//! Formats file and handshake errors as etcd (Go's standard library) does, because users and scripts search for them.
 
 use std::io;
 use std::path::Path;
 
 use rustls::{AlertDescription, Error, PeerIncompatible};
 
-/// Go's message for a file that cannot be opened.
+/// Formats a failure to read `path` the way etcd does.
 #[must_use]
 pub fn open_error(path: &Path, error: &io::Error) -> String {
     let reason = match error.kind() {
@@ -18,7 +18,7 @@ pub fn open_error(path: &Path, error: &io::Error) -> String {
     format!("open {}: {reason}", path.display())
 }
 
-/// Go's message for a failed handshake.
+/// Formats a handshake error the way etcd does.
 #[must_use]
 pub fn handshake_error(error: &io::Error) -> String {
     match error.kind() {
@@ -56,7 +56,7 @@ fn tls_error(error: &Error) -> String {
     }
 }
 
-/// Go's names of the alerts.
+/// The name of a TLS alert in Go's `crypto/tls`.
 fn alert_text(alert: AlertDescription) -> String {
     use AlertDescription as Alert;
     match alert {

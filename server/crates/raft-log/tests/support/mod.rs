@@ -102,7 +102,7 @@ impl Model {
         }
     }
 
-    /// Compares a random read of the log with the same in the model.
+    /// Compares a random read of the log with the model.
     pub fn check_read(&self, log: &RaftLog, random: &mut StdRng) {
         let first = self.first_live();
         let from = random.random_range(first.saturating_sub(2)..=self.next() + 2);
@@ -165,7 +165,7 @@ impl Driver {
         Box::new(move |result: io::Result<()>| {
             if result.is_ok() {
                 let before = acknowledged.fetch_max(count, Ordering::Relaxed);
-                assert!(before <= count, "completions in another order than requests");
+                assert!(before <= count, "completions ran out of order");
             }
         })
     }
@@ -255,7 +255,7 @@ impl Driver {
 
     /// Checks a reopened log: it must equal the base plus a prefix of the changes that includes all acknowledged ones.
     /// That becomes the new base.
-    pub fn reopened(&mut self, log: &RaftLog) {
+    pub fn check_recovered(&mut self, log: &RaftLog) {
         let actual = Model::of(log);
         let acknowledged = self.acknowledged.load(Ordering::Relaxed);
         let mut model = self.base.clone();
@@ -267,7 +267,7 @@ impl Driver {
             let Some(change) = rest.next() else {
                 let acknowledged_changes = &self.changes[..acknowledged];
                 panic!(
-                    "the log is not what was acknowledged plus some of the rest\nlog: {}\nall: {}\nlast acknowledged {:?}",
+                    "the log is not a prefix of the requests that includes all acknowledged ones\nlog: {}\nall: {}\nlast acknowledged {:?}",
                     summary(&actual),
                     summary(&model),
                     acknowledged_changes.last()

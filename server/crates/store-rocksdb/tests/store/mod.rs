@@ -27,7 +27,7 @@ impl Store {
     pub fn execute(&mut self, request: Request) {
         let command = Command { request: Some(request), ..Command::default() };
         let result = self.applier.execute(&command, 1).expect("the engine works");
-        result.expect("the command is possible");
+        result.expect("the command succeeds");
     }
 
     /// Executes the requests and commits them as one batch.

@@ -36,15 +36,16 @@ pub fn check_engine(engine: SharedEngine, seed: u64, shape: Shape, steps: usize)
     };
     let (applier, reader) = open(engine.clone(), options.clone()).expect("the engine is empty");
     let mut run =
-        Run { random, model: ReferenceModel::new(), applier, reader, wants_previous: false };
+        Run { random, model: ReferenceModel::new(), applier, reader, preload_prev_kv: false };
     for _ in 0..steps {
         run.step();
         if run.random.one_in(30) {
             run.execute_without_commit();
-            let (applier, reader) = open(engine.clone(), options.clone()).expect("it was closed");
+            let (applier, reader) =
+                open(engine.clone(), options.clone()).expect("the store reopens");
             run.applier = applier;
             run.reader = reader;
-            run.reader.want_previous(run.wants_previous);
+            run.reader.set_preload_prev_kv(run.preload_prev_kv);
         }
     }
     run.check_collected();
@@ -56,7 +57,8 @@ pub fn check_engine(engine: SharedEngine, seed: u64, shape: Shape, steps: usize)
 /// # Panics
 /// If the key is missing.
 pub fn check_read_before_publication(engine: SharedEngine) {
-    let (mut applier, reader) = open(engine, StoreOptions::default()).expect("it is empty");
+    let (mut applier, reader) =
+        open(engine, StoreOptions::default()).expect("an empty store opens");
     execute(&mut applier, put("k", "old"));
     applier.commit().expect("the engine works");
     let published = reader.revision();
@@ -91,7 +93,8 @@ pub fn check_wrong_key_counts(engine: SharedEngine) {
     };
     let count = |reader: &Reader| reader.range(&everything).expect("it is readable").count;
     let key = |number: usize| format!("key-{number:05}");
-    let (mut applier, _) = open(engine.clone(), StoreOptions::default()).expect("it is empty");
+    let (mut applier, _) =
+        open(engine.clone(), StoreOptions::default()).expect("an empty store opens");
     for number in 0..KEYS {
         execute(&mut applier, put(key(number), "value"));
     }
@@ -143,7 +146,8 @@ pub fn check_wrong_key_counts(engine: SharedEngine) {
 /// At the first wrong response.
 pub fn check_old_reads(engine: SharedEngine, seed: u64) {
     let mut random = RandomCommands::new(seed, Shape::Narrow);
-    let (mut applier, reader) = open(engine.clone(), StoreOptions::default()).expect("it is empty");
+    let (mut applier, reader) =
+        open(engine.clone(), StoreOptions::default()).expect("an empty store opens");
     // The key's mod revision at each revision, or 0 if it does not exist.
     let mut live = vec![0, 0];
     for round in 1..=4 {
@@ -176,7 +180,7 @@ pub fn check_old_reads(engine: SharedEngine, seed: u64) {
             execute(&mut applier, Request::Compaction(compaction));
         }
         applier.commit().expect("the engine works");
-        while reader.collect_garbage_step(300).expect("it works") {}
+        while reader.collect_garbage_step(300).expect("the engine works") {}
         check_history_index(&reader);
         for revision in reader.compact_revision().max(1)..=reader.revision() {
             let request = RangeRequest { key: "k".into(), revision, ..RangeRequest::default() };
@@ -226,7 +230,7 @@ fn check_history_index(reader: &Reader) {
 fn execute(applier: &mut Applier, request: Request) {
     let command = Command { request: Some(request), ..Command::default() };
     let result = applier.execute(&command, 1).expect("the engine works");
-    result.expect("the command is possible");
+    result.expect("the command succeeds");
 }
 
 fn put(key: impl Into<Bytes>, value: &'static str) -> Request {
@@ -242,14 +246,14 @@ struct Run {
     model: ReferenceModel,
     applier: Applier,
     reader: Reader,
-    wants_previous: bool,
+    preload_prev_kv: bool,
 }
 
 impl Run {
     fn step(&mut self) {
         if self.random.one_in(30) {
-            self.wants_previous = !self.wants_previous;
-            self.reader.want_previous(self.wants_previous);
+            self.preload_prev_kv = !self.preload_prev_kv;
+            self.reader.set_preload_prev_kv(self.preload_prev_kv);
         }
         self.execute_batch();
         for _ in 0..self.random.below(4) {
@@ -299,7 +303,7 @@ impl Run {
             // Readers see nothing yet.
             assert_eq!(self.reader.revision(), before);
         }
-        let is_watched = !self.wants_previous && self.random.one_in(2);
+        let is_watched = !self.preload_prev_kv && self.random.one_in(2);
         self.applier.load_omitted_events(|_| is_watched).expect("the engine works");
         let changes = self.applier.write().expect("the engine works");
         // Readers run concurrently with the apply thread, and must not see the batch until it is published.
@@ -326,7 +330,7 @@ impl Run {
         if self.model.compact_revision() <= before {
             let batches: Vec<_> =
                 committed.events.iter().map(|batch| self.complete(batch)).collect();
-            self.check_batches(&batches, before + 1, self.wants_previous);
+            self.check_batches(&batches, before + 1, self.preload_prev_kv);
         }
     }
 
@@ -392,7 +396,7 @@ impl Run {
             key,
             range_end,
             limit: self.random.below(9) as i64,
-            revision: self.random.some_revision(self.model.revision()),
+            revision: self.random.revision_near(self.model.revision()),
             keys_only: self.random.one_in(4),
             count_only: self.random.one_in(5),
             ..RangeRequest::default()
@@ -447,7 +451,7 @@ impl Run {
     }
 
     fn check_hash(&mut self) {
-        let revision = self.random.some_revision(self.model.revision());
+        let revision = self.random.revision_near(self.model.revision());
         let expected = self.model.hash_kv(revision);
         let response = etcd_error(self.reader.hash_kv(revision));
         assert_eq!(response.map(|response| response.hash), expected, "HashKV({revision})");
@@ -459,7 +463,7 @@ impl Run {
 
     fn check_events(&mut self) {
         let current = self.model.revision();
-        let from = self.random.some_revision(current);
+        let from = self.random.revision_near(current);
         let with_previous = self.random.one_in(2);
         let max_bytes = self.random.below(200) as usize;
         let everything = |_: &[u8]| true;

@@ -82,7 +82,7 @@ impl RandomCommands {
             35..52 => Request::DeleteRange(self.delete()),
             52..84 => Request::Txn(self.txn(revision, 2)),
             84..88 => Request::Compaction(CompactionRequest {
-                revision: self.some_revision(revision),
+                revision: self.revision_near(revision),
                 physical: false,
             }),
             88..94 => Request::LeaseGrant(LeaseGrantRequest {
@@ -201,7 +201,7 @@ impl RandomCommands {
             };
         }
         if self.one_in(3) {
-            request.revision = self.some_revision(revision);
+            request.revision = self.revision_near(revision);
         }
         if self.one_in(2) {
             request.sort_order = self.below(3) as i32;
@@ -225,7 +225,7 @@ impl RandomCommands {
     }
 
     /// A revision that is usually near the current one, but sometimes in the future, far in the past, or negative.
-    pub fn some_revision(&mut self, revision: i64) -> i64 {
+    pub fn revision_near(&mut self, revision: i64) -> i64 {
         match self.below(12) {
             0 => revision + 1 + self.below(2) as i64,
             1 => -(self.below(3) as i64),

@@ -6,7 +6,7 @@
 //! get a [c | \0] [limit=2] [rev=3] [sort=mod] [desc | asc] [keys] [count] [full] [maxmod=3]…
 //!                                                           -> @3 a=1 b=2 /2 [more]
 //! txn v(a)=0 val(a..c)>x ? put a 1 , get a : del a          -> @4 then [@4] [@4 a=1 /1]
-//! compact 3   grant 7 10   revoke 7   checkpoint 7 5   lease 7   hash [rev]   commit   gc
+//! compact 3   grant 7 10   revoke 7   checkpoint 7 5   lease 7   deletion a   gc
 //! prefixes [a/]                         (name=keys/bytes, `+`: has children) -> a/b/=3/12 a/c/+=9/90
 //! names a/ word+word after                                -> up to two names with their value sizes /total
 //! ```
@@ -39,7 +39,7 @@ const TERM: u64 = 5;
 /// `gc`.
 pub fn check(script: &str) {
     let engine = Arc::new(MemoryEngine::new());
-    let (applier, reader) = open(engine, StoreOptions::default()).expect("it is empty");
+    let (applier, reader) = open(engine, StoreOptions::default()).expect("an empty store opens");
     let mut store = Store { applier, reader };
     for line in script.lines().map(str::trim).filter(|line| !line.is_empty()) {
         let (statement, expected) = line.split_once("->").unwrap_or((line, ""));

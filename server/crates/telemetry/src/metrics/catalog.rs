@@ -220,7 +220,7 @@ metrics! {
         defragmentation_in_progress: IntGauge = gauge("etcd_disk_defrag_inflight",
             "1 while this member is being defragmented.");
         log_sync: Histogram = histogram("etcd_disk_wal_fsync_duration_seconds", exponential(0.001, 14),
-            "Time to sync the log to disk, in seconds. Every write waits for it on a quorum, so this is the first thing to look at when writes are slow.");
+            "Time to sync the log to disk, in seconds. Every write waits for it on a quorum, so check this first when writes are slow.");
         log_write_bytes: IntGauge = gauge("etcd_disk_wal_write_bytes_total",
             "Bytes written to the log since startup.");
         log_write: Histogram = histogram("etcd_disk_wal_write_duration_seconds", exponential(0.001, 14),

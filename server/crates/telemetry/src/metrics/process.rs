@@ -40,10 +40,10 @@ pub fn open_files_max() -> Option<u64> {
 
 /// This process's command line with passwords redacted, since the endpoints that show it need no login.
 pub fn command_line() -> Vec<String> {
-    without_passwords(std::env::args())
+    redact_passwords(std::env::args())
 }
 
-fn without_passwords(arguments: impl Iterator<Item = String>) -> Vec<String> {
+fn redact_passwords(arguments: impl Iterator<Item = String>) -> Vec<String> {
     const REMOVED: &str = "(removed)";
     let is_secret = |flag: &str| {
         // The user may be `name:password`.

@@ -6,7 +6,7 @@ use std::io;
 use std::sync::LazyLock;
 
 use metastore_certificates::{
-    Authorities, Certificate, Usage, VerifyError, schemes, verify_tls12, verify_tls13,
+    Certificate, TrustStore, Usage, VerifyError, schemes, verify_tls12, verify_tls13,
 };
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -19,7 +19,7 @@ use super::files::WatchedFiles;
 
 tokio::task_local! {
     /// Why the remote certificate was rejected. rustls errors can only carry an alert.
-    static REASON: Cell<Option<String>>;
+    static REJECTION_REASON: Cell<Option<String>>;
 }
 
 /// Runs a handshake, and adds the reason to its error if a certificate was rejected.
@@ -28,79 +28,78 @@ pub(super) async fn with_certificate_errors<T>(
 ) -> io::Result<T> {
     let handshake = async {
         let result = handshake.await;
-        result.map_err(|error| match REASON.with(Cell::take) {
+        result.map_err(|error| match REJECTION_REASON.with(Cell::take) {
             Some(reason) => io::Error::other(reason),
             None => error,
         })
     };
-    REASON.scope(Cell::default(), handshake).await
+    REJECTION_REASON.scope(Cell::default(), handshake).await
 }
 
 /// Builds an error with this alert, and stores the reason.
 fn rejection(alert: CertificateError, reason: String) -> Error {
-    // Outside a handshake there is no slot for the reason.
-    let _ = REASON.try_with(|slot| slot.set(Some(reason)));
+    // The task-local is only set during a handshake.
+    let _ = REJECTION_REASON.try_with(|slot| slot.set(Some(reason)));
     Error::InvalidCertificate(alert)
 }
 
-/// The alert `bad certificate`.
+/// An error that makes rustls send the `bad_certificate` alert.
 const BAD_CERTIFICATE: CertificateError = CertificateError::NotValidForName;
 
 /// Verifies remote certificates. The CA file is reloaded when it changes.
-pub(super) struct Trust {
-    authorities: Source,
-    allowed: Allowed,
+pub(super) struct Verifier {
+    roots: Roots,
+    allowed: AllowedNames,
 }
 
-enum Source {
-    File(WatchedFiles<Authorities>),
+enum Roots {
+    File(WatchedFiles<TrustStore>),
     /// Loaded lazily, because most members never need them.
-    System(LazyLock<Authorities>),
+    System(LazyLock<TrustStore>),
     /// Verify possession of the key, but not the issuer.
     None,
 }
 
 /// Which CA-signed certificates are allowed.
-enum Allowed {
+enum AllowedNames {
     All,
     CommonNames(Vec<String>),
     HostNames(Vec<String>),
 }
 
-impl Trust {
+impl Verifier {
     /// Loads the CAs.
     ///
     /// # Errors
     /// A [`TlsError`], with etcd's message, if the CA file is unreadable or the settings conflict.
     pub(super) fn open(settings: &TlsSettings) -> Result<Self, TlsError> {
-        let allowed = Allowed::new(settings)?;
-        let authorities = if settings.skips_verification {
-            Source::None
+        let allowed = AllowedNames::new(settings)?;
+        let roots = if settings.skips_verification {
+            Roots::None
         } else if let Some(path) = &settings.trusted_ca_file {
-            let parse = |contents: &[Vec<u8>]| Ok(Authorities::read(&contents[0])?);
+            let parse = |contents: &[Vec<u8>]| Ok(TrustStore::from_pem(&contents[0])?);
             let watched = WatchedFiles::open(vec![path.clone()], parse);
-            Source::File(watched.map_err(|error| match error {
+            Roots::File(watched.map_err(|error| match error {
                 TlsError::Unreadable(_) if !path.is_dir() => error,
                 _ => TlsError::Settings(format!("{}: {error}", path.display())),
             })?)
         } else {
-            Source::System(LazyLock::new(Authorities::of_system))
+            Roots::System(LazyLock::new(TrustStore::system))
         };
-        Ok(Self { authorities, allowed })
+        Ok(Self { roots, allowed })
     }
 
-    /// Verifies a server certificate.
     pub(super) fn verify_server(
         &self,
-        presented: &CertificateDer<'_>,
+        leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         host: &str,
         now: UnixTime,
     ) -> Result<(), Error> {
         let certificate = self
-            .verify(presented, intermediates, Usage::Server, now)
+            .verify(leaf, intermediates, Usage::Server, now)
             .and_then(|certificate| {
-                if !matches!(self.authorities, Source::None) {
+                if !matches!(self.roots, Roots::None) {
                     certificate.check_host(host)?;
                 }
                 Ok(certificate)
@@ -111,21 +110,22 @@ impl Trust {
 
     fn verify(
         &self,
-        presented: &CertificateDer<'_>,
+        leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         usage: Usage,
         now: UnixTime,
     ) -> Result<Certificate, VerifyError> {
-        match &self.authorities {
-            Source::File(watched) => watched.get().verify(presented, intermediates, usage, now),
-            Source::System(authorities) => authorities.verify(presented, intermediates, usage, now),
-            Source::None => Certificate::read(presented)
-                .map_err(|error| VerifyError::Invalid(error.to_string())),
+        match &self.roots {
+            Roots::File(watched) => watched.get().verify(leaf, intermediates, usage, now),
+            Roots::System(roots) => roots.verify(leaf, intermediates, usage, now),
+            Roots::None => {
+                Certificate::from_der(leaf).map_err(|error| VerifyError::Invalid(error.to_string()))
+            }
         }
     }
 }
 
-impl Allowed {
+impl AllowedNames {
     fn new(settings: &TlsSettings) -> Result<Self, TlsError> {
         match (settings.allowed_common_names.as_slice(), settings.allowed_hostnames.as_slice()) {
             ([], []) => Ok(Self::All),
@@ -149,7 +149,7 @@ impl Allowed {
         let is_allowed = match self {
             Self::All => true,
             Self::CommonNames(names) => names.contains(&certificate.common_name),
-            Self::HostNames(names) => names.iter().any(|name| certificate.is_for(name)),
+            Self::HostNames(names) => names.iter().any(|name| certificate.matches_host(name)),
         };
         if is_allowed {
             return Ok(());
@@ -166,26 +166,26 @@ fn verification_message(rejection: &VerifyError) -> String {
     format!("tls: failed to verify certificate: {rejection}")
 }
 
-impl fmt::Debug for Trust {
+impl fmt::Debug for Verifier {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("Trust")
+        formatter.write_str("Verifier")
     }
 }
 
-impl ClientCertVerifier for Trust {
+impl ClientCertVerifier for Verifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        // Send no hints, because the CAs may change at any time.
+        // Do not advertise the accepted CAs, because they may change at any time.
         &[]
     }
 
     fn verify_client_cert(
         &self,
-        presented: &CertificateDer<'_>,
+        leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let certificate =
-            self.verify(presented, intermediates, Usage::Client, now).map_err(|error| {
+            self.verify(leaf, intermediates, Usage::Client, now).map_err(|error| {
                 let alert = match &error {
                     VerifyError::Expired(_) => CertificateError::Expired,
                     VerifyError::UnknownAuthority(_) => CertificateError::UnknownIssuer,

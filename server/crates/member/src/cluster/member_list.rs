@@ -8,8 +8,9 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use metastore_data_directory::members::{
-    CLUSTER_VERSION_KEY, DOWNGRADE_KEY, Directory, member_key, removed_key,
+    CLUSTER_VERSION_KEY, DOWNGRADE_KEY, MemberList, member_key, removed_key,
 };
+use metastore_proto::MemberId;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::internal::command::Request;
 use metastore_proto::internal::{
@@ -32,37 +33,37 @@ pub fn is_cluster_request(request: &Request) -> bool {
     )
 }
 
-/// The shared handle: one writer (the apply thread), many readers.
+/// The current [`MemberList`], shared between one writer (the apply thread) and many readers.
 #[derive(Debug, Default)]
-pub struct MemberDirectory {
-    current: ArcSwap<Directory>,
+pub struct SharedMemberList {
+    current: ArcSwap<MemberList>,
 }
 
-impl MemberDirectory {
-    /// Wraps a loaded directory.
-    pub fn new(directory: Directory) -> Self {
-        Self { current: ArcSwap::from_pointee(directory) }
+impl SharedMemberList {
+    /// Wraps a loaded member list.
+    pub fn new(member_list: MemberList) -> Self {
+        Self { current: ArcSwap::from_pointee(member_list) }
     }
 
-    /// The directory as of the last applied command.
-    pub fn current(&self) -> Arc<Directory> {
+    /// The member list as of the last applied command.
+    pub fn current(&self) -> Arc<MemberList> {
         self.current.load_full()
     }
 
-    /// Whether `id` is a learner now; cheaper than [`MemberDirectory::current`].
-    pub fn is_learner(&self, id: u64) -> bool {
+    /// Whether `id` is a learner now; cheaper than [`SharedMemberList::current`].
+    pub fn is_learner(&self, id: MemberId) -> bool {
         self.current.load().is_learner(id)
     }
 
-    /// Replaces the directory after a snapshot has been installed.
-    pub fn replace(&self, directory: Directory) {
-        self.current.store(Arc::new(directory));
+    /// Replaces the member list after a snapshot has been installed.
+    pub fn replace(&self, member_list: MemberList) {
+        self.current.store(Arc::new(member_list));
     }
 
     /// Applies a cluster request and returns the resulting member list.
     ///
     /// # Errors
-    /// `MemberNotFound` or `PeerURLExist` for an invalid member update.
+    /// `MemberNotFound` or `PeerURLExist` for an invalid member update. Return it to the client.
     pub fn apply(
         &self,
         applier: &mut Applier,
@@ -84,17 +85,17 @@ impl MemberDirectory {
         if !self.current().members.is_empty() {
             return;
         }
-        self.change(|directory| {
+        self.update(|member_list| {
             for member in bootstrap.members {
                 log_addition(&member);
                 put_member(applier, &member);
-                directory.members.insert(member.id, member);
+                member_list.members.insert(member.id(), member);
             }
         });
     }
 
     /// Applies a membership change. It cannot fail, because Raft has already changed its configuration, so
-    /// [`Directory::check_change`] must pass before the change is proposed.
+    /// [`MemberList::check_change`] must pass before the change is proposed.
     pub fn apply_membership(
         &self,
         applier: &mut Applier,
@@ -104,32 +105,34 @@ impl MemberDirectory {
             return self.list();
         };
         log_change(&change);
-        self.change(|directory| match change {
+        self.update(|member_list| match change {
             membership_command::Change::Add(member) => {
                 put_member(applier, &member);
-                directory.members.insert(member.id, member);
+                member_list.members.insert(member.id(), member);
             }
             membership_command::Change::Remove(id) => {
-                applier.delete_row(Table::Members, member_key(id));
-                applier.put_row(Table::Members, removed_key(id), Bytes::new());
-                directory.members.remove(&id);
-                directory.removed.insert(id);
+                applier.delete_row(Table::Members, member_key(MemberId(id)));
+                applier.put_row(Table::Members, removed_key(MemberId(id)), Bytes::new());
+                member_list.members.remove(&MemberId(id));
+                member_list.removed.insert(MemberId(id));
             }
             membership_command::Change::Promote(id) => {
-                if let Some(member) = directory.members.get_mut(&id) {
+                if let Some(member) = member_list.members.get_mut(&MemberId(id)) {
                     member.is_learner = false;
                     put_member(applier, member);
                 }
             }
-            membership_command::Change::ForceSingle(id) => force_single(applier, directory, id),
+            membership_command::Change::ForceSingle(id) => {
+                force_single(applier, member_list, MemberId(id))
+            }
         });
         self.list()
     }
 
     /// Applies a started member's name and client URLs.
     fn apply_publish(&self, applier: &mut Applier, publish: MemberPublish) {
-        self.change(|directory| {
-            if let Some(member) = directory.members.get_mut(&publish.id) {
+        self.update(|member_list| {
+            if let Some(member) = member_list.members.get_mut(&MemberId(publish.id)) {
                 member.name = publish.name;
                 member.client_urls = publish.client_urls;
                 put_member(applier, member);
@@ -137,13 +140,13 @@ impl MemberDirectory {
         });
     }
 
-    /// Applies a member's new peer URLs.
     fn apply_update(&self, applier: &mut Applier, update: MemberUpdate) -> Result<(), EtcdError> {
-        let directory = self.current();
-        if directory.removed.contains(&update.id) || !directory.members.contains_key(&update.id) {
+        let member_list = self.current();
+        let id = MemberId(update.id);
+        if member_list.removed.contains(&id) || !member_list.members.contains_key(&id) {
             return Err(EtcdError::MemberNotFound);
         }
-        let is_url_in_use = directory.members.values().any(|member| {
+        let is_url_in_use = member_list.members.values().any(|member| {
             member.id != update.id
                 && member.peer_urls.iter().any(|url| update.peer_urls.contains(url))
         });
@@ -155,8 +158,8 @@ impl MemberDirectory {
             "updated-remote-peer-urls" = ?update.peer_urls,
             "updated member"
         );
-        self.change(|directory| {
-            if let Some(member) = directory.members.get_mut(&update.id) {
+        self.update(|member_list| {
+            if let Some(member) = member_list.members.get_mut(&id) {
                 member.peer_urls = update.peer_urls;
                 put_member(applier, member);
             }
@@ -164,7 +167,6 @@ impl MemberDirectory {
         Ok(())
     }
 
-    /// Applies the decided cluster version.
     fn apply_cluster_version(&self, applier: &mut Applier, version: String) {
         applier.put_row(
             Table::Members,
@@ -172,11 +174,10 @@ impl MemberDirectory {
             version.clone().into(),
         );
         let before = self.current();
-        self.change(|directory| directory.cluster_version = Some(version));
+        self.update(|member_list| member_list.cluster_version = Some(version));
         log_cluster_version(&before, &self.current());
     }
 
-    /// Applies the start or end of a downgrade.
     fn apply_downgrade(&self, applier: &mut Applier, set: DowngradeInfoSet) {
         let key = Bytes::from_static(DOWNGRADE_KEY);
         if set.enabled {
@@ -185,7 +186,7 @@ impl MemberDirectory {
             applier.delete_row(Table::Members, key);
         }
         let target = set.enabled.then_some(set.target_version);
-        self.change(|directory| directory.downgrade_target = target);
+        self.update(|member_list| member_list.downgrade_target = target);
     }
 
     /// All members.
@@ -193,10 +194,10 @@ impl MemberDirectory {
         self.current().members.values().cloned().collect()
     }
 
-    fn change(&self, edit: impl FnOnce(&mut Directory)) {
-        let mut directory = Directory::clone(&self.current());
-        edit(&mut directory);
-        self.current.store(Arc::new(directory));
+    fn update(&self, edit: impl FnOnce(&mut MemberList)) {
+        let mut member_list = MemberList::clone(&self.current());
+        edit(&mut member_list);
+        self.current.store(Arc::new(member_list));
     }
 }
 
@@ -225,7 +226,7 @@ fn log_addition(member: &MemberRecord) {
 }
 
 /// Logs a cluster version change, using etcd's messages. Downgrade tools wait for the "ready to downgrade" line.
-fn log_cluster_version(before: &Directory, after: &Directory) {
+fn log_cluster_version(before: &MemberList, after: &MemberList) {
     let Some(version) = after.version() else {
         return;
     };
@@ -249,20 +250,21 @@ fn log_cluster_version(before: &Directory, after: &Directory) {
 }
 
 /// Removes all members except `id`, and makes it a voter.
-fn force_single(applier: &mut Applier, directory: &mut Directory, id: u64) {
-    let others: Vec<u64> = directory.members.keys().copied().filter(|other| *other != id).collect();
+fn force_single(applier: &mut Applier, member_list: &mut MemberList, id: MemberId) {
+    let others: Vec<MemberId> =
+        member_list.members.keys().copied().filter(|other| *other != id).collect();
     for other in others {
         applier.delete_row(Table::Members, member_key(other));
         applier.put_row(Table::Members, removed_key(other), Bytes::new());
-        directory.members.remove(&other);
-        directory.removed.insert(other);
+        member_list.members.remove(&other);
+        member_list.removed.insert(other);
     }
-    if let Some(member) = directory.members.get_mut(&id) {
+    if let Some(member) = member_list.members.get_mut(&id) {
         member.is_learner = false;
         put_member(applier, member);
     }
 }
 
 fn put_member(applier: &mut Applier, member: &MemberRecord) {
-    applier.put_row(Table::Members, member_key(member.id), member.encode_to_vec().into());
+    applier.put_row(Table::Members, member_key(member.id()), member.encode_to_vec().into());
 }

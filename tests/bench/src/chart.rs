@@ -15,7 +15,7 @@ const LABEL_WIDTH: f64 = 70.0;
 /// Draws one bar per (label, factor).
 pub fn draw(rows: &[(&str, f64)]) -> String {
     let height = TOP + ROW_HEIGHT * rows.len() as f64 + 8.0;
-    let mut picture = format!(
+    let mut svg = format!(
         r##"<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {height}" role="img" aria-label="MetaStore compared with etcd">
 <style>
 text {{ font: 14px system-ui, sans-serif; fill: #1f2328 }}
@@ -31,7 +31,7 @@ rect {{ fill: #2f6feb }}
         let length = (share * (WIDTH - LEFT - LABEL_WIDTH)).max(2.0);
         let digits = usize::from(*factor < 10.0);
         let _ = writeln!(
-            picture,
+            svg,
             r#"<text x="{:.0}" y="{:.0}" text-anchor="end">{text}</text><rect x="{LEFT}" y="{:.0}" width="{length:.0}" height="16" rx="2"/><text x="{:.0}" y="{:.0}">{factor:.digits$} ×</text>"#,
             LEFT - 10.0,
             top + 13.0,
@@ -40,7 +40,7 @@ rect {{ fill: #2f6feb }}
             top + 13.0,
         );
     }
-    picture + "</svg>\n"
+    svg + "</svg>\n"
 }
 
 #[cfg(test)]
@@ -49,9 +49,9 @@ mod tests {
 
     #[test]
     fn a_longer_bar_is_a_larger_factor() {
-        let picture = draw(&[("puts", 2.04), ("lists", 215.3)]);
-        assert!(picture.contains(">2.0 ×<") && picture.contains(">215 ×<"), "{picture}");
-        let widths: Vec<f64> = picture
+        let svg = draw(&[("puts", 2.04), ("lists", 215.3)]);
+        assert!(svg.contains(">2.0 ×<") && svg.contains(">215 ×<"), "{svg}");
+        let widths: Vec<f64> = svg
             .split("width=\"")
             .skip(1)
             .map(|rest| rest.split('"').next().unwrap().parse().unwrap())

@@ -9,24 +9,24 @@ use tokio::time::timeout;
 
 /// Descriptors that clients must leave free: etcd's 150 for the log and peers, plus 512 for the store. Capped at half
 /// the limit.
-const RESERVED_FILES: u64 = 150 + 512;
+const RESERVED_DESCRIPTORS: u64 = 150 + 512;
 /// How often a blocked listener checks again.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a listener may be blocked before a warning is logged.
 const WARN_AFTER: Duration = Duration::from_secs(1);
 
-/// Who connects to a listener, in ascending priority. All are blocked before storage runs out of descriptors.
+/// Who connects to a listener, in ascending priority. Every kind leaves some file descriptors free for storage.
 #[derive(Clone, Copy, Debug)]
-pub enum Callers {
+pub enum ListenerKind {
     /// Clients, which are untrusted.
     Clients,
     /// Health checks and metrics scrapers. Still admitted when clients are blocked.
-    Monitors,
-    /// Peers. Still admitted when monitors are blocked.
-    Members,
+    Metrics,
+    /// Peers. Still admitted when metrics scrapers are blocked.
+    Peers,
 }
 
-impl Callers {
+impl ListenerKind {
     /// Waits until there are enough free descriptors for another connection. As in etcd, new connections queue in the
     /// kernel's backlog meanwhile.
     pub async fn wait_for_capacity(self, listener: &impl AsFd) {
@@ -43,14 +43,14 @@ impl Callers {
 
     fn has_capacity(self, listener: &impl AsFd) -> bool {
         let limit = process::open_files_max().unwrap_or(u64::MAX);
-        let free = RESERVED_FILES.min(limit / 2);
-        let free = match self {
-            Self::Clients => free,
-            Self::Monitors => free * 15 / 16,
-            Self::Members => free / 4 * 3,
+        let reserved = RESERVED_DESCRIPTORS.min(limit / 2);
+        let reserved = match self {
+            Self::Clients => reserved,
+            Self::Metrics => reserved * 15 / 16,
+            Self::Peers => reserved / 4 * 3,
         };
         // A new descriptor gets the lowest free number, so at least that many are open.
         let copy = listener.as_fd().try_clone_to_owned();
-        copy.is_ok_and(|copy| u64::from(copy.as_raw_fd().unsigned_abs()) < limit - free)
+        copy.is_ok_and(|copy| u64::from(copy.as_raw_fd().unsigned_abs()) < limit - reserved)
     }
 }
