@@ -3,9 +3,15 @@ package robustness
 import (
 	"fmt"
 	"slices"
+	"testing"
+
+	"github.com/anishathalye/porcupine"
+	"github.com/stretchr/testify/require"
+	"go.uber.org/zap"
 
 	"go.etcd.io/etcd/tests/v3/robustness/model"
 	"go.etcd.io/etcd/tests/v3/robustness/report"
+	"go.etcd.io/etcd/tests/v3/robustness/validate"
 )
 
 // change is the effect of a revision on one key.
@@ -101,4 +107,69 @@ func acknowledged(request model.EtcdRequest, response model.MaybeEtcdResponse) (
 		}
 	}
 	return changes
+}
+
+// withAmbiguousDeletes keeps the validator from mistaking a lease revocation for a client's delete.
+//
+// A watch event does not say why a key was deleted, so committedHistory records both as deletes. If only one request
+// deletes a key, the validator attributes every such record to that request, and rejects valid histories. This adds a
+// no-op transaction whose unused branch deletes every leased key, so that none of these deletes is unique.
+func withAmbiguousDeletes(reports []report.ClientReport) []report.ClientReport {
+	txn := &model.TxnRequest{}
+	noop := porcupine.Operation{Input: model.EtcdRequest{Type: model.Txn, Txn: txn}, Output: model.MaybeEtcdResponse{Error: "not sent"}}
+	for _, client := range reports {
+		for _, operation := range client.KeyValue {
+			noop.Call = max(noop.Call, operation.Return+1)
+			if request := operation.Input.(model.EtcdRequest); request.Type == model.Txn {
+				for _, write := range request.Txn.AllOperations() {
+					if write.Put.LeaseID != 0 {
+						// Twice, or this would be the unique delete of a key that no client deletes.
+						txn.OperationsOnFailure = append(txn.OperationsOnFailure, deleteKey(write.Put.Key), deleteKey(write.Put.Key))
+					}
+				}
+			}
+		}
+	}
+	noop.Return = noop.Call + 1
+	return append(slices.Clone(reports), report.ClientReport{KeyValue: []porcupine.Operation{noop}})
+}
+
+func deleteKey(key string) model.EtcdOperation {
+	return model.EtcdOperation{Type: model.DeleteOperation, Delete: model.DeleteOptions{Key: key}}
+}
+
+// A lease revocation deletes a key, and a client's later delete of that key times out.
+func TestRevocationBeforeFailedDelete(t *testing.T) {
+	txn := func(operation model.EtcdOperation) model.EtcdRequest {
+		return model.EtcdRequest{Type: model.Txn, Txn: &model.TxnRequest{OperationsOnSuccess: []model.EtcdOperation{operation}}}
+	}
+	put := func(key string, lease int64) model.EtcdRequest {
+		return txn(model.EtcdOperation{Type: model.PutOperation, Put: model.PutOptions{Key: key, Value: model.ToValueOrHash("v"), LeaseID: lease}})
+	}
+	get := model.EtcdRequest{Type: model.Range, Range: &model.RangeRequest{RangeOptions: model.RangeOptions{Start: "a"}}}
+	var operations []porcupine.Operation
+	call := func(request model.EtcdRequest, response model.EtcdResponse, err string) {
+		now := int64(10 * (len(operations) + 1))
+		output := model.MaybeEtcdResponse{EtcdResponse: response, Error: err}
+		operations = append(operations, porcupine.Operation{Input: request, Output: output, Call: now, Return: now + 1})
+	}
+	written := &model.TxnResponse{Results: []model.EtcdOperationResult{{}}}
+	empty := &model.RangeResponse{KVs: []model.KeyValue{}}
+	call(get, model.EtcdResponse{Revision: 1, Range: empty}, "")
+	call(model.EtcdRequest{Type: model.LeaseGrant, LeaseGrant: &model.LeaseGrantRequest{LeaseID: 1}},
+		model.EtcdResponse{Revision: 1, LeaseGrant: &model.LeaseGrantResponse{}}, "")
+	call(put("a", 1), model.EtcdResponse{Revision: 2, Txn: written}, "")
+	call(model.EtcdRequest{Type: model.LeaseRevoke, LeaseRevoke: &model.LeaseRevokeRequest{LeaseID: 1}},
+		model.EtcdResponse{Revision: 3, LeaseRevoke: &model.LeaseRevokeResponse{}}, "")
+	call(put("b", 0), model.EtcdResponse{Revision: 4, Txn: written}, "")
+	call(txn(deleteKey("a")), model.EtcdResponse{}, "timeout")
+
+	history := []model.EtcdRequest{put("a", 0), txn(deleteKey("a")), put("b", 0)}
+	check := func(reports []report.ClientReport) error {
+		return validate.ValidateAndReturnVisualize(zap.NewNop(), validate.Config{}, reports, history, linearizationTimeout).Error()
+	}
+	require.ErrorContains(t, check([]report.ClientReport{{KeyValue: operations}}), "illegal", "the false positive")
+	require.NoError(t, check(withAmbiguousDeletes([]report.ClientReport{{KeyValue: operations}})))
+	call(get, model.EtcdResponse{Revision: 3, Range: empty}, "")
+	require.ErrorContains(t, check(withAmbiguousDeletes([]report.ClientReport{{KeyValue: operations}})), "illegal", "a stale read")
 }

@@ -123,7 +123,7 @@ func run(t *testing.T, requests traffic.Traffic, profile traffic.Profile, inject
 	history, err := committedHistory(reports)
 	require.NoError(t, err)
 	config := validate.Config{ExpectRevisionUnique: requests.ExpectUniqueRevision()}
-	result := validate.ValidateAndReturnVisualize(logger, config, reports, history, linearizationTimeout)
+	result := validate.ValidateAndReturnVisualize(logger, config, withAmbiguousDeletes(reports), history, linearizationTimeout)
 	if !assert.NoError(t, result.Error()) && result.Linearization.Status == validate.Failure {
 		// etcd's Visualize skips histories that failed.
 		path := filepath.Join(resultDirectory, filepath.Base(t.Name())+".html")
