@@ -8,7 +8,7 @@ pub struct ResponseHeader {
     /// The responding member, which need not be the leader.
     #[prost(uint64, tag = "2")]
     pub member_id: u64,
-    /// The store's revision when the request was served. In a progress notification: all events up to it have been sent.
+    /// The store's revision when the request was served. A progress notification covers all events up to this revision.
     #[prost(int64, tag = "3")]
     pub revision: i64,
     /// The Raft term.
@@ -21,14 +21,14 @@ pub struct RangeRequest {
     /// First key of the range.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: ::prost::bytes::Bytes,
-    /// Exclusive end of the range. Empty: only `key`. One zero byte: unbounded. For all keys with a prefix: the prefix
-    /// with its last byte incremented.
+    /// Exclusive end of the range. If empty, only `key` is read. A single zero byte means no upper bound. To read a
+    /// prefix, pass the prefix with its last byte incremented.
     #[prost(bytes = "bytes", tag = "2")]
     pub range_end: ::prost::bytes::Bytes,
-    /// Maximum pairs in the response. 0: no limit.
+    /// Maximum pairs in the response, or 0 for no limit.
     #[prost(int64, tag = "3")]
     pub limit: i64,
-    /// Revision at which to read. 0: the newest.
+    /// Revision at which to read, or 0 for the newest.
     #[prost(int64, tag = "4")]
     pub revision: i64,
     #[prost(enumeration = "range_request::SortOrder", tag = "5")]
@@ -39,22 +39,22 @@ pub struct RangeRequest {
     /// Read this member's local state without contacting the leader. Faster and works without a quorum, but may be stale.
     #[prost(bool, tag = "7")]
     pub serializable: bool,
-    /// Leave out the values.
+    /// Omit the values.
     #[prost(bool, tag = "8")]
     pub keys_only: bool,
     /// Return only `count`.
     #[prost(bool, tag = "9")]
     pub count_only: bool,
-    /// Leave out keys with a smaller `mod_revision`. 0: none.
+    /// Omit keys with a smaller `mod_revision`. 0 disables the filter.
     #[prost(int64, tag = "10")]
     pub min_mod_revision: i64,
-    /// Leave out keys with a larger `mod_revision`. 0: none.
+    /// Omit keys with a larger `mod_revision`. 0 disables the filter.
     #[prost(int64, tag = "11")]
     pub max_mod_revision: i64,
-    /// Leave out keys with a smaller `create_revision`. 0: none.
+    /// Omit keys with a smaller `create_revision`. 0 disables the filter.
     #[prost(int64, tag = "12")]
     pub min_create_revision: i64,
-    /// Leave out keys with a larger `create_revision`. 0: none.
+    /// Omit keys with a larger `create_revision`. 0 disables the filter.
     #[prost(int64, tag = "13")]
     pub max_create_revision: i64,
 }
@@ -154,7 +154,7 @@ pub struct RangeResponse {
     pub header: ::core::option::Option<ResponseHeader>,
     #[prost(message, repeated, tag = "2")]
     pub kvs: ::prost::alloc::vec::Vec<crate::EncodedKeyValue>,
-    /// Whether `limit` left out pairs.
+    /// Whether `limit` truncated the result.
     #[prost(bool, tag = "3")]
     pub more: bool,
     /// Number of keys in the range, including those excluded by `limit` or the revision filters.
@@ -167,7 +167,7 @@ pub struct PutRequest {
     pub key: ::prost::bytes::Bytes,
     #[prost(bytes = "bytes", tag = "2")]
     pub value: ::prost::bytes::Bytes,
-    /// Lease to attach the key to. 0: none, which detaches the key from its current lease.
+    /// Lease to attach the key to. 0 detaches the key from its current lease.
     #[prost(int64, tag = "3")]
     pub lease: i64,
     /// Return the pair that is overwritten.
@@ -249,8 +249,8 @@ pub mod response_op {
         ResponseTxn(super::TxnResponse),
     }
 }
-/// A condition that compares a key's `target` with a value. For a missing key, all numbers are 0 and every comparison
-/// of the value fails.
+/// A condition that compares a key's `target` with a value. For a missing key, the version, revisions and lease are 0,
+/// and every VALUE comparison fails.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Compare {
     #[prost(enumeration = "compare::CompareResult", tag = "1")]
@@ -324,7 +324,7 @@ pub mod compare {
     #[repr(i32)]
     pub enum CompareTarget {
         Version = 0,
-        /// The `create_revision`. Equal to 0 means: the key does not exist.
+        /// The `create_revision`, which is 0 if the key does not exist.
         Create = 1,
         /// The `mod_revision`.
         Mod = 2,
@@ -372,16 +372,16 @@ pub mod compare {
         Lease(i64),
     }
 }
-/// All changes of a transaction get one revision. None may write a key twice.
+/// All changes of a transaction share one revision. A branch must not write the same key twice.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TxnRequest {
     /// Conditions on the store before the transaction.
     #[prost(message, repeated, tag = "1")]
     pub compare: ::prost::alloc::vec::Vec<Compare>,
-    /// Operations if all conditions hold.
+    /// Executed if all conditions hold.
     #[prost(message, repeated, tag = "2")]
     pub success: ::prost::alloc::vec::Vec<RequestOp>,
-    /// Operations if one does not.
+    /// Executed if any condition fails.
     #[prost(message, repeated, tag = "3")]
     pub failure: ::prost::alloc::vec::Vec<RequestOp>,
 }
@@ -414,7 +414,7 @@ pub struct CompactionResponse {
 pub struct HashRequest {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HashKvRequest {
-    /// Revision to hash. 0: the latest.
+    /// Revision to hash, or 0 for the latest.
     #[prost(int64, tag = "1")]
     pub revision: i64,
 }
@@ -424,7 +424,7 @@ pub struct HashKvResponse {
     pub header: ::core::option::Option<ResponseHeader>,
     #[prost(uint32, tag = "2")]
     pub hash: u32,
-    /// The compact revision. Hashes are only comparable if it is the same.
+    /// The compact revision. Hashes with different compact revisions are not comparable.
     #[prost(int64, tag = "3")]
     pub compact_revision: i64,
     /// The revision that was hashed.
@@ -448,7 +448,7 @@ pub struct SnapshotResponse {
     /// Bytes of the snapshot that follow this chunk.
     #[prost(uint64, tag = "2")]
     pub remaining_bytes: u64,
-    /// The next bytes. The last 32 of the stream are the SHA-256 of all before them.
+    /// The chunk's data. The stream ends with the 32-byte SHA-256 digest of the snapshot.
     #[prost(bytes = "bytes", tag = "3")]
     pub blob: ::prost::bytes::Bytes,
     /// The etcd storage version of the snapshot.
@@ -480,23 +480,23 @@ pub struct WatchCreateRequest {
     /// End of the range, as in RangeRequest.
     #[prost(bytes = "bytes", tag = "2")]
     pub range_end: ::prost::bytes::Bytes,
-    /// First revision whose changes are wanted. 0: those that come after this request.
+    /// The revision to watch from, inclusive. If 0, the watch starts after the current revision.
     #[prost(int64, tag = "3")]
     pub start_revision: i64,
     /// Send an empty response when nothing has changed for some minutes, so that the client can resume from a recent
     /// revision.
     #[prost(bool, tag = "4")]
     pub progress_notify: bool,
-    /// Changes to leave out.
+    /// Event types to omit.
     #[prost(enumeration = "watch_create_request::FilterType", repeated, tag = "5")]
     pub filters: ::prost::alloc::vec::Vec<i32>,
-    /// Add the pair before the change to each event.
+    /// Include the previous key-value pair in each event.
     #[prost(bool, tag = "6")]
     pub prev_kv: bool,
-    /// The watch's id within its stream. 0: the server chooses.
+    /// The watch's id within its stream, or 0 to let the server choose.
     #[prost(int64, tag = "7")]
     pub watch_id: i64,
-    /// Permit several responses for the events of one revision when they are too large for one.
+    /// Allow the server to split an oversized response into fragments, even within a revision.
     #[prost(bool, tag = "8")]
     pub fragment: bool,
 }
@@ -515,9 +515,9 @@ pub mod watch_create_request {
     )]
     #[repr(i32)]
     pub enum FilterType {
-        /// Leave out puts.
+        /// Omit puts.
         Noput = 0,
-        /// Leave out deletions.
+        /// Omit deletions.
         Nodelete = 1,
     }
     impl FilterType {
@@ -553,7 +553,7 @@ pub struct WatchProgressRequest {}
 pub struct WatchResponse {
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
-    /// Watch that this is for. -1: all of the stream.
+    /// The watch that this response belongs to. -1 in a progress notification for the whole stream.
     #[prost(int64, tag = "2")]
     pub watch_id: i64,
     /// The first response of a watch.
@@ -569,7 +569,7 @@ pub struct WatchResponse {
     /// Why the watch was cancelled.
     #[prost(string, tag = "6")]
     pub cancel_reason: ::prost::alloc::string::String,
-    /// The next response belongs to the same revisions.
+    /// This response is a fragment, and the next response continues it.
     #[prost(bool, tag = "7")]
     pub fragment: bool,
     #[prost(message, repeated, tag = "11")]
@@ -580,7 +580,7 @@ pub struct LeaseGrantRequest {
     /// The requested TTL, in seconds.
     #[prost(int64, tag = "1")]
     pub ttl: i64,
-    /// The requested id. 0: the server chooses.
+    /// The requested id, or 0 to let the server choose.
     #[prost(int64, tag = "2")]
     pub id: i64,
 }
@@ -590,7 +590,7 @@ pub struct LeaseGrantResponse {
     pub header: ::core::option::Option<ResponseHeader>,
     #[prost(int64, tag = "2")]
     pub id: i64,
-    /// The granted TTL, in seconds. The server raises very short TTLs.
+    /// The granted TTL, in seconds. It is at least the server's minimum TTL.
     #[prost(int64, tag = "3")]
     pub ttl: i64,
     /// Always empty: errors are returned as a gRPC status.
@@ -636,7 +636,7 @@ pub struct LeaseKeepAliveResponse {
     pub header: ::core::option::Option<ResponseHeader>,
     #[prost(int64, tag = "2")]
     pub id: i64,
-    /// Seconds until the lease expires. 0: it no longer exists.
+    /// Seconds until the lease expires, or 0 if it no longer exists.
     #[prost(int64, tag = "3")]
     pub ttl: i64,
 }
@@ -654,7 +654,7 @@ pub struct LeaseTimeToLiveResponse {
     pub header: ::core::option::Option<ResponseHeader>,
     #[prost(int64, tag = "2")]
     pub id: i64,
-    /// Seconds until the lease expires. -1: there is no such lease.
+    /// Seconds until the lease expires, or -1 if there is no such lease.
     #[prost(int64, tag = "3")]
     pub ttl: i64,
     /// The TTL after each renewal, in seconds.
@@ -684,13 +684,12 @@ pub struct Member {
     /// Empty until the member has been started.
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
-    /// Where other members reach it.
     #[prost(string, repeated, tag = "3")]
     pub peer_ur_ls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Where clients reach it. Empty until the member has been started.
+    /// Empty until the member has been started.
     #[prost(string, repeated, tag = "4")]
     pub client_ur_ls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Whether it only receives the log and has no vote.
+    /// Whether the member is a Raft learner (non-voting).
     #[prost(bool, tag = "5")]
     pub is_learner: bool,
 }
@@ -698,7 +697,7 @@ pub struct Member {
 pub struct MemberAddRequest {
     #[prost(string, repeated, tag = "1")]
     pub peer_ur_ls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Add it as a learner, which does not count toward the quorum until it is promoted.
+    /// Add the member as a learner, which does not count toward the quorum until it is promoted.
     #[prost(bool, tag = "2")]
     pub is_learner: bool,
 }
@@ -765,7 +764,7 @@ pub struct MemberPromoteResponse {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DefragmentRequest {
-    /// MetaStore only: the member to defragment. The called member forwards the request. 0: itself.
+    /// MetaStore only: the member to defragment, to which the request is forwarded. 0 means the member that is called.
     #[prost(uint64, tag = "1001")]
     pub member: u64,
 }
@@ -779,7 +778,7 @@ pub struct MoveLeaderRequest {
     /// The next leader.
     #[prost(uint64, tag = "1")]
     pub target_id: u64,
-    /// MetaStore only: the current leader. The called member forwards the request. 0: itself.
+    /// MetaStore only: the current leader, to which the request is forwarded. 0 means the member that is called.
     #[prost(uint64, tag = "1001")]
     pub member: u64,
 }
@@ -926,7 +925,7 @@ pub struct DowngradeVersionTestRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StatusRequest {
-    /// MetaStore only: the member to query. The called member forwards the request. 0: itself.
+    /// MetaStore only: the member to query, to which the request is forwarded. 0 means the member that is called.
     #[prost(uint64, tag = "1001")]
     pub member: u64,
 }
@@ -940,7 +939,7 @@ pub struct StatusResponse {
     /// Bytes that the store occupies.
     #[prost(int64, tag = "3")]
     pub db_size: i64,
-    /// The leader that this member knows. 0: none.
+    /// The leader's id as known to this member, or 0 if there is no leader.
     #[prost(uint64, tag = "4")]
     pub leader: u64,
     /// The commit index.
@@ -951,7 +950,7 @@ pub struct StatusResponse {
     /// The applied index.
     #[prost(uint64, tag = "7")]
     pub raft_applied_index: u64,
-    /// Active alarms, and the lack of a leader.
+    /// Current problems, such as active alarms or a missing leader.
     #[prost(string, repeated, tag = "8")]
     pub errors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Bytes of `dbSize` that hold data.
@@ -962,7 +961,7 @@ pub struct StatusResponse {
     /// The etcd storage version of the data.
     #[prost(string, tag = "11")]
     pub storage_version: ::prost::alloc::string::String,
-    /// The `dbSize` at which writes are rejected.
+    /// The quota in bytes, above which writes are rejected.
     #[prost(int64, tag = "12")]
     pub db_size_quota: i64,
     #[prost(message, optional, tag = "13")]
@@ -1064,7 +1063,7 @@ pub struct AuthRoleGrantPermissionRequest {
     #[prost(message, optional, tag = "2")]
     pub perm: ::core::option::Option<super::authpb::Permission>,
 }
-/// Key and end must be those with which the permission was granted.
+/// `key` and `range_end` must exactly match the granted permission.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AuthRoleRevokePermissionRequest {
     #[prost(string, tag = "1")]
@@ -1098,7 +1097,7 @@ pub struct AuthStatusResponse {
 pub struct AuthenticateResponse {
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
-    /// Goes into the header `token` of every later call.
+    /// The client sends this in the `token` metadata of later calls.
     #[prost(string, tag = "2")]
     pub token: ::prost::alloc::string::String,
 }
@@ -1186,9 +1185,9 @@ pub struct RangeStreamResponse {
 #[repr(i32)]
 pub enum AlarmType {
     None = 0,
-    /// The store has reached its quota: no more keys and leases.
+    /// The store has reached its quota. Puts and lease grants are rejected.
     Nospace = 1,
-    /// The data of a member differs from that of the others: no changes at all.
+    /// The data of a member differs from that of the others. All writes are rejected.
     Corrupt = 2,
 }
 impl AlarmType {
@@ -1530,8 +1529,7 @@ pub mod watch_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// A stream carries many watches. Requests create and cancel them, and each response says which
-        /// one it is for.
+        /// Multiplexes many watches on one stream. Requests create and cancel watches, and responses carry a watch id.
         pub async fn watch(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::WatchRequest>,

@@ -2,7 +2,7 @@
 /// A client or server request that is committed through Raft and applied by every member.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Command {
-    /// The member that is waiting for the result, and its id for the request. Not part of the state.
+    /// The member that is waiting for the result, and the request id that it assigned. Neither affects the state machine.
     #[prost(uint64, tag = "1")]
     pub origin_member: u64,
     #[prost(uint64, tag = "2")]
@@ -14,7 +14,7 @@ pub struct Command {
     #[prost(uint64, tag = "4")]
     pub auth_revision: u64,
     /// The keyspace that the command modifies. Only keyspace 0, which every member hosts, exists so far. A member
-    /// stops on an unknown number rather than modify keyspace 0.
+    /// stops if a command names an unknown keyspace.
     #[prost(uint32, tag = "5")]
     pub keyspace: u32,
     #[prost(
@@ -104,13 +104,13 @@ pub struct MirrorBatch {
     /// Leases that no longer exist on the source. Events have already deleted their keys.
     #[prost(int64, repeated, tag = "3")]
     pub revoked_leases: ::prost::alloc::vec::Vec<i64>,
-    /// 0: unchanged.
+    /// The source's compact revision, or 0 if unchanged.
     #[prost(int64, tag = "4")]
     pub compact_revision: i64,
-    /// The source's Raft term. 0: unchanged.
+    /// The source's Raft term, or 0 if unchanged.
     #[prost(uint64, tag = "5")]
     pub term: u64,
-    /// All users and roles. Absent: unchanged.
+    /// All users and roles. Absent if unchanged.
     #[prost(message, optional, tag = "6")]
     pub users: ::core::option::Option<UserTable>,
     /// Revisions created by writes that a member forwarded to the source.
@@ -119,21 +119,21 @@ pub struct MirrorBatch {
     /// An auth change that a member forwarded to the source. Permissions have already been checked.
     #[prost(message, optional, boxed, tag = "8")]
     pub auth_change: ::core::option::Option<::prost::alloc::boxed::Box<Command>>,
-    /// The leader reports this every second, and immediately when the mirror stalls. Absent: no report.
+    /// The leader reports this every second, and immediately when the mirror stalls. Absent in other batches.
     #[prost(message, optional, tag = "9")]
     pub health: ::core::option::Option<MirrorHealth>,
-    /// A member that can reach the source and volunteers to become leader. 0: none.
+    /// A member that can reach the source and volunteers to become leader, or 0 for none.
     #[prost(uint64, tag = "10")]
     pub candidate: u64,
     /// A source endpoint that is about to hash its data for the leader and will be unresponsive meanwhile. Members
-    /// try it last. Empty: none. Absent: unchanged.
+    /// try it last. Empty if no endpoint is busy, absent if unchanged.
     #[prost(string, optional, tag = "11")]
     pub busy_endpoint: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// Whether the mirror is keeping up with the source.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MirrorHealth {
-    /// Why it is stalled. Empty: it is keeping up.
+    /// Why the mirror is stalled. Empty while it is keeping up.
     #[prost(string, tag = "1")]
     pub problem: ::prost::alloc::string::String,
     /// The mirror can never resume.
@@ -161,7 +161,7 @@ pub mod user_table {
 pub struct CutoverStep {
     #[prost(enumeration = "cutover_step::Step", tag = "1")]
     pub step: i32,
-    /// Random. Identical in all steps of one cutover.
+    /// A random id shared by all steps of one cutover.
     #[prost(uint64, tag = "2")]
     pub cutover_id: u64,
     /// For END: the source's last revision. The step only takes effect if this is also the last local revision.
@@ -193,7 +193,7 @@ pub mod cutover_step {
         Begin = 0,
         /// The cutover is cancelled: the authoritative cluster does not change.
         Abort = 1,
-        /// Authority switches to the cluster that did not have it.
+        /// Completes the cutover: the non-authoritative cluster becomes authoritative.
         End = 2,
     }
     impl Step {
@@ -224,7 +224,7 @@ pub mod cutover_step {
 pub struct MirrorState {
     #[prost(enumeration = "mirror_state::Stage", tag = "1")]
     pub stage: i32,
-    /// The most recent cutover. 0: none.
+    /// The most recent cutover, or 0 for none.
     #[prost(uint64, tag = "2")]
     pub cutover_id: u64,
     /// The source's last known Raft term. The terms that clients see continue from it.
@@ -246,7 +246,7 @@ pub struct MirrorState {
     /// The source's cluster id. 0: the same as this cluster's.
     #[prost(uint64, tag = "8")]
     pub source_cluster_id: u64,
-    /// Why the mirror can never resume. Empty: it can.
+    /// Why the mirror can never resume. Empty unless it has failed permanently.
     #[prost(string, tag = "9")]
     pub permanent_error: ::prost::alloc::string::String,
 }
@@ -321,7 +321,7 @@ pub struct UserAddCommand {
 pub struct UserChangePasswordCommand {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Empty: no password matches.
+    /// If empty, password authentication always fails.
     #[prost(bytes = "bytes", tag = "2")]
     pub password_hash: ::prost::bytes::Bytes,
 }

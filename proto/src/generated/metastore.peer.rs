@@ -37,7 +37,7 @@ pub struct EntryPayload {
     /// The application's command.
     #[prost(bytes = "bytes", optional, tag = "1")]
     pub command: ::core::option::Option<::prost::bytes::Bytes>,
-    /// Set when the entry changes the membership; command is then the application's part of it.
+    /// Set when the entry changes the membership; `command` then holds the application's data for that change.
     #[prost(message, optional, tag = "2")]
     pub membership: ::core::option::Option<Membership>,
 }
@@ -102,7 +102,7 @@ pub struct AppendRequest {
     pub committed: ::core::option::Option<LogPosition>,
     #[prost(message, repeated, tag = "5")]
     pub entries: ::prost::alloc::vec::Vec<Entry>,
-    /// The last index that the receiver has acknowledged to this leader. If it lacks that entry, it has lost data.
+    /// The last index that the receiver has acknowledged to this leader. A receiver without that entry has lost data.
     #[prost(uint64, optional, tag = "6")]
     pub acknowledged: ::core::option::Option<u64>,
 }
@@ -202,7 +202,7 @@ pub struct LeaseTtlRequest {
 pub struct PeerHashKvRequest {
     #[prost(int64, tag = "1")]
     pub revision: i64,
-    /// The receiver first waits until it has applied this log index. 0: it does not wait.
+    /// The receiver first waits until it has applied this log index, unless it is 0.
     #[prost(uint64, tag = "2")]
     pub applied_index: u64,
     #[prost(uint32, tag = "5")]
@@ -371,7 +371,7 @@ pub struct SnapshotStart {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotFile {
-    /// Without directories.
+    /// The base name, without a directory.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     #[prost(uint64, tag = "2")]
@@ -406,7 +406,7 @@ pub mod snapshot_response {
         Vote(super::Vote),
         #[prost(string, tag = "3")]
         Failed(::prost::alloc::string::String),
-        /// The files arrived as they were sent, but they are corrupt or not what SnapshotStart announced.
+        /// The files were transferred intact, but their contents are corrupt or do not match SnapshotStart.
         #[prost(string, tag = "4")]
         Corrupt(::prost::alloc::string::String),
     }

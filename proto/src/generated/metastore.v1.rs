@@ -5,7 +5,7 @@ pub struct MirrorStatusRequest {
     /// the source meanwhile.
     #[prost(bool, tag = "1")]
     pub check: bool,
-    /// With `check`: direct writers do not block a cutover.
+    /// Makes `check` ignore clients that write directly to the source.
     #[prost(bool, tag = "2")]
     pub accept_direct_writers: bool,
 }
@@ -13,24 +13,23 @@ pub struct MirrorStatusRequest {
 pub struct MirrorStatusResponse {
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<super::super::etcdserverpb::ResponseHeader>,
-    /// "": this cluster has never mirrored another one. "mirroring": the source is authoritative. "authoritative": this
-    /// cluster is. "cutting over" and "rolling back": writes are paused.
+    /// "mirroring" while the source is authoritative, "cutting over" or "rolling back" while writes are paused, and
+    /// "authoritative" after a cutover. Empty if this cluster has never mirrored another one.
     #[prost(string, tag = "2")]
     pub stage: ::prost::alloc::string::String,
-    /// The source's latest revision. 0: it is not responding. After a cutover, it is only queried with `check`.
+    /// The source's latest revision, or 0 if the source is not responding. After a cutover, only set with `check`.
     #[prost(int64, tag = "3")]
     pub source_revision: i64,
     /// Why the mirror is not keeping up and, with `check`, anything else that blocks a cutover.
     #[prost(string, repeated, tag = "4")]
     pub blockers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The source's last revision before the cutover. 0: there has been no cutover.
+    /// The source's last revision before the cutover, or 0 if there has been no cutover.
     #[prost(int64, tag = "5")]
     pub last_revision: i64,
-    /// Recent writes by direct writers: clients that bypass this cluster and write to the source. 0: none in the last
-    /// minute.
+    /// The number of recent writes to the source that bypassed this cluster. 0 if there were none in the last minute.
     #[prost(uint64, tag = "6")]
     pub direct_writes: u64,
-    /// A key of the latest direct write, and its age in seconds.
+    /// A key of the latest direct write, and that write's age in seconds.
     #[prost(string, tag = "7")]
     pub direct_write_key: ::prost::alloc::string::String,
     #[prost(uint64, tag = "8")]
@@ -44,13 +43,13 @@ pub struct MirrorStatusResponse {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CutoverRequest {
-    /// The cutover is aborted if it pauses writes for longer than this. 0: 2000.
+    /// The cutover is aborted if it pauses writes for longer than this. 0 selects the default of 2000 ms.
     #[prost(uint64, tag = "1")]
     pub pause_max_milliseconds: u64,
-    /// Proceed without the source, which is lost. Data that has not been mirrored is lost too.
+    /// Cut over even though the source is unreachable. Data that has not been mirrored is lost.
     #[prost(bool, tag = "2")]
     pub accept_data_loss: bool,
-    /// Proceed despite direct writers. They will get errors.
+    /// Cut over even if clients still write directly to the source. Those clients will get errors.
     #[prost(bool, tag = "3")]
     pub accept_direct_writers: bool,
 }
@@ -67,7 +66,7 @@ pub struct CutoverResponse {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RollbackRequest {
-    /// The rollback is aborted if it pauses writes for longer than this. 0: 2000.
+    /// The rollback is aborted if it pauses writes for longer than this. 0 selects the default of 2000 ms.
     #[prost(uint64, tag = "1")]
     pub pause_max_milliseconds: u64,
 }
@@ -225,8 +224,8 @@ pub mod mirror_client {
                 .insert(GrpcMethod::new("metastore.v1.Mirror", "Cutover"));
             self.inner.unary(req, path, codec).await
         }
-        /// Hands authority to a new etcd that was restored from a snapshot of this cluster, after copying later changes to it.
-        /// This cluster then mirrors it. Must be sent to the leader.
+        /// Rolls back to a new etcd restored from a snapshot of this cluster: copies later changes to that etcd, makes
+        /// it authoritative and starts mirroring it. Must be sent to the leader.
         pub async fn rollback(
             &mut self,
             request: impl tonic::IntoRequest<super::RollbackRequest>,
@@ -261,30 +260,30 @@ pub struct Lookup {
     pub id: u64,
     #[prost(bytes = "bytes", tag = "2")]
     pub key: ::prost::bytes::Bytes,
-    /// Requests the versions of the key before this revision. 0: requests the plan for `undo key=KEY`.
+    /// Requests the versions of the key before this revision. If 0, requests the undo plan for `undo key=KEY`.
     #[prost(int64, tag = "3")]
     pub before_revision: i64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReportRequest {
-    /// The id of the lookup. 0: this is a status report.
+    /// The id of the lookup, or 0 in a status report.
     #[prost(uint64, tag = "1")]
     pub id: u64,
-    /// Why the lookup failed, or the archiver's current error. Empty: no error.
+    /// Why the lookup failed, or the archiver's current error. Empty if there is none.
     #[prost(string, tag = "2")]
     pub error: ::prost::alloc::string::String,
     /// In a status report: the age of the oldest change that may be missing from the bucket.
     #[prost(double, tag = "3")]
     pub lag_seconds: f64,
-    /// Newest first. For a plan: the version before the deletion.
+    /// The key's versions, newest first. An undo plan has only the version before the deletion.
     #[prost(message, repeated, tag = "4")]
     pub versions: ::prost::alloc::vec::Vec<ArchivedVersion>,
-    /// For a plan: its text, and whether it restores the version.
+    /// The text of an undo plan, and whether the plan restores the deleted version.
     #[prost(string, tag = "5")]
     pub plan: ::prost::alloc::string::String,
     #[prost(bool, tag = "6")]
     pub can_undo: bool,
-    /// For a plan: the revision at which the deletion began, and its time as in ArchivedVersion.
+    /// In an undo plan, the revision at which the deletion began, and its Unix time in milliseconds.
     #[prost(int64, tag = "7")]
     pub deleted_revision: i64,
     #[prost(int64, tag = "8")]
@@ -294,7 +293,7 @@ pub struct ReportRequest {
 pub struct ArchivedVersion {
     #[prost(message, optional, tag = "1")]
     pub pair: ::core::option::Option<crate::EncodedKeyValue>,
-    /// When it was written, in milliseconds since the Unix epoch. 0: unknown.
+    /// When this version was written, in milliseconds since the Unix epoch. 0: unknown.
     #[prost(int64, tag = "2")]
     pub time_ms: i64,
 }
@@ -446,7 +445,7 @@ pub mod archiver_client {
 pub struct ScrubRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ScrubResponse {
-    /// The first corruption found, and its location. Empty: everything is intact.
+    /// The first corruption found, and its location. Empty if everything is intact.
     #[prost(string, tag = "1")]
     pub corruption: ::prost::alloc::string::String,
 }
@@ -543,8 +542,8 @@ pub mod storage_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Reads the member's store, snapshot and log at the rate of --scrub-bytes-per-second, and verifies their checksums. Returns when
-        /// the pass is complete; a client that disconnects does not stop it. Corruption that it finds starts a repair.
+        /// Verifies the checksums of the member's store, snapshot and Raft log, throttled by --scrub-bytes-per-second, and
+        /// returns when done. The scrub continues if the client disconnects. Any corruption triggers a repair.
         pub async fn scrub(
             &mut self,
             request: impl tonic::IntoRequest<super::ScrubRequest>,

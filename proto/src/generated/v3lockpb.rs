@@ -3,7 +3,7 @@
 pub struct LockRequest {
     #[prost(bytes = "bytes", tag = "1")]
     pub name: ::prost::bytes::Bytes,
-    /// Lease of the holder. When it ends, the lock is free.
+    /// The holder's lease. The lock is released when the lease expires or is revoked.
     #[prost(int64, tag = "2")]
     pub lease: i64,
 }
